@@ -22,6 +22,7 @@ from limpet._errors import (
     NonRetryableError,
     RetryAfterError,
     StateError,
+    StepError,
     StepInterrupted,
 )
 from limpet._folder import Folder
@@ -60,6 +61,7 @@ __all__ = [
     "RetryAfterError",
     "StateError",
     "Stateful",
+    "StepError",
     "StepInterrupted",
     "Stored",
     "StoredList",

@@ -14,9 +14,11 @@ CANCELLED = "limpet.cancelled"
 CIRCLE = "limpet.circle"
 CRASH = "limpet.crash"
 NO_METHOD = "limpet.no_method"
+NOT_RECORDED = "limpet.not_recorded"
 NOT_STARTED = "limpet.not_started"
 STATE_LIMIT = "limpet.state_limit"
 STEP_INTERRUPTED = "limpet.step_interrupted"
+STEP_REFUSED = "limpet.step_refused"
 TIMEOUT = "limpet.timeout"
 WORKER_LOST = "limpet.worker_lost"
 
@@ -98,6 +100,18 @@ class StateError(NonRetryableError):
     def __init__(self, message: str, code: str = BAD_STATE) -> None:
         super().__init__(message)
         self.code = code
+
+
+class Refusal(StateError):
+    """A step or call must not begin. The call fails with this error even if the method catches it."""
+
+
+class StepError(Exception):
+    """The copy of a step's error whose class can't be rebuilt, for example because a function defines the class.
+
+    It has the original's message and plain attributes, and `type(error).__name__` is the name of the original's class.
+    It is also an instance of the nearest base class that can be rebuilt.
+    """
 
 
 class StepInterrupted(NonRetryableError):

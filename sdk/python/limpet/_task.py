@@ -19,6 +19,8 @@ from limpet._declare import Class, Method, PortOptions
 from limpet._state._key_state import Commit, KeyState, StateView
 from limpet._state._lists import Lists
 
+MAX_NOTE_BYTES = 64 << 10
+
 
 @dataclass(frozen=True, repr=False)
 class Chunk:
@@ -160,6 +162,7 @@ class Task(Protocol):
     cursor: str  # belongs to `stored_version`
     is_last_call: bool  # true if the key of a stored class leaves after this call, and an instance without hooks can go
     user: str | None  # from the ticket of the call
+    note: str  # the JSON that a call has left with the key, or empty; see `put_note`
     times: CallTimes
     has_steps: bool  # true if earlier attempts have stored steps
     has_children: bool  # true if they have called other keys
@@ -223,6 +226,9 @@ class Task(Protocol):
 
     async def put_late_step(self, record: StepRecord) -> None:
         """Offers the result of a step to the cluster after the attempt is over."""
+
+    async def put_note(self, note: str) -> None:
+        """Stores JSON with a stored key at once, until this call commits. Cancels an attempt that is over."""
 
     async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None: ...
 

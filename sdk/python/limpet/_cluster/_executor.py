@@ -93,7 +93,7 @@ class Attempt:
     key = ""
     fence = 0
     stored_version: str | None = None
-    cursor = ""
+    cursor = note = ""
     user: str | None = None
     commit: dict[str, Any] | None = None
     has_steps = has_children = is_abandoned = is_last_call = False
@@ -213,6 +213,12 @@ class Attempt:
         late = {"worker_id": link.worker_id, "call_id": self.call_id if self.is_timer else ""}
         request = steps.encode_put(link.nodes, self.assignment.action, record, late)
         await thread.on_wire(steps.put_step(link.nodes, record.name, request))
+
+    async def put_note(self, note: str) -> None:
+        if await thread.on_wire(steps.put_note(self.executor.link.nodes, self.assignment.action, note)):
+            self.note = note
+        elif not self.has_ended:
+            self.cancel(_TAKEN_BACK)
 
     async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None:
         await thread.on_wire(steps.report_unused(self.executor.link.nodes, self.assignment.action, unused))
@@ -434,7 +440,7 @@ class Executor:
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attempt.has_steps, attempt.has_children = "limpet.pin.steps" in metadata, "limpet.pin.children" in metadata
-        attempt.is_last_call = "limpet.pin.last" in metadata
+        attempt.is_last_call, attempt.note = "limpet.pin.last" in metadata, metadata.get("limpet.pin.note", "")
         attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
         with _tracing.span(handler.workflow, metadata, attributes, is_recorded=handler.instances.is_recorded):
             if handler.method:

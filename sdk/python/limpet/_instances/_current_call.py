@@ -16,7 +16,7 @@ from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 from limpet._base import _log
 from limpet._instances._step_api import FROM_ANNOTATION, step
 from limpet._instances._step_producers import enclosing_producers
-from limpet._instances._steps import method_of, outlived
+from limpet._instances._steps import StepOptions, method_of, outlived
 from limpet._instances._yielding_step import Items, YieldingStep
 from limpet._task import Scope, StepScope, current_scope
 
@@ -62,6 +62,8 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         returns: type[R],
     ) -> R: ...
 
@@ -73,6 +75,8 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         returns: object = ...,
     ) -> R: ...
 
@@ -84,6 +88,8 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         returns: object = ...,
     ) -> R: ...
 
@@ -94,12 +100,13 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         returns: object = FROM_ANNOTATION,
     ) -> Any:
         """Like `limpet.step`, for this call."""
-        return await self._run_step(
-            name, lambda: step(name, function, *arguments, at_most_once=at_most_once, returns=returns)
-        )
+        options = {"at_most_once": at_most_once, "retry": retry, "independent": independent}
+        return await self._run_step(name, lambda: step(name, function, *arguments, returns=returns, **options))
 
     @overload
     def yielding_step(
@@ -109,6 +116,8 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         yields: type[R],
     ) -> YieldingStep[R]: ...
 
@@ -120,6 +129,8 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         yields: object = ...,
     ) -> YieldingStep[R]: ...
 
@@ -130,10 +141,13 @@ class CurrentCall:
         /,
         *arguments: *Arguments,
         at_most_once: bool = False,
+        retry: bool = False,
+        independent: bool = False,
         yields: object = FROM_ANNOTATION,
     ) -> YieldingStep[Any]:
         """Like `limpet.yielding_step`, for this call."""
-        return YieldingStep(name, function, arguments, at_most_once, yields, functools.partial(self._run_step, name))
+        options = StepOptions(at_most_once, retry, independent)
+        return YieldingStep(name, function, arguments, options, yields, functools.partial(self._run_step, name))
 
     async def _run_step(self, name: str, function: Callable[[], Any]) -> Any:
         try:

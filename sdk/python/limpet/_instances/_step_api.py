@@ -7,7 +7,7 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 from limpet._base import _options
 from limpet._base._step_name import MAX_DEPTH, outer_steps, quote_name
 from limpet._instances._step_function import call_function, find_result_type, is_generator
-from limpet._instances._steps import Steps, method_of, refuse_outlived, steps_of
+from limpet._instances._steps import StepOptions, Steps, method_of, refuse_outlived, steps_of
 from limpet._state._step_type import step_type_of
 from limpet._task import Scope, StepScope, current_scope
 
@@ -30,6 +30,8 @@ async def step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     returns: type[R],
 ) -> R: ...
 
@@ -41,6 +43,8 @@ async def step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     returns: object = ...,
 ) -> R: ...
 
@@ -52,6 +56,8 @@ async def step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     returns: object = ...,
 ) -> R: ...
 
@@ -62,6 +68,8 @@ async def step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     returns: object = FROM_ANNOTATION,
 ) -> Any:
     """Runs a function, stores its result with the call, and returns it: `await limpet.step("plan", ask_model, text)`.
@@ -84,7 +92,8 @@ async def step(
 
     A call can have 10,000 steps with 16 MiB together. A step can have a value of 3 MiB, and replays 2 MiB of text.
     """
-    check_arguments("step", name, function, at_most_once)
+    options = StepOptions(at_most_once, retry, independent)
+    check_arguments("step", name, function, options)
     steps, parent, name = find_place(name)
     try:
         result_type = find_result_type(function) if returns is FROM_ANNOTATION else step_type_of(returns)
@@ -99,7 +108,7 @@ async def step(
 
     async def take() -> Any:
         await steps.producers.wait_before(parent, name)
-        return await steps.take(parent, name, lambda: call_function(function, arguments), result_type, at_most_once)
+        return await steps.take(parent, name, lambda: call_function(function, arguments), result_type, options)
 
     if isinstance(parent, StepScope) and asyncio.get_running_loop() is not steps.loop:
         # Blocking functions take their inner steps with `asyncio.run`, in parallel threads, and `Steps` has no locks.
@@ -107,9 +116,16 @@ async def step(
     return await take()
 
 
-def check_arguments(form: str, name: str, function: object, at_most_once: bool) -> None:
+def check_arguments(form: str, name: str, function: object, options: StepOptions) -> None:
     _options.text("the name of the step", name)
-    _options.boolean("at_most_once", at_most_once)
+    _options.boolean("at_most_once", options.at_most_once)
+    _options.boolean("retry", options.retry)
+    _options.boolean("independent", options.independent)
+    if options.at_most_once and (options.retry or options.independent):
+        raise ValueError(
+            f"the step {name!r} has at_most_once and {'retry' if options.retry else 'independent'}, but such a step "
+            "never runs again after an error: remove one of these options"
+        )
     if not callable(function):
         if asyncio.iscoroutine(function):
             function.close()  # otherwise, Python also warns that it was never awaited

@@ -32,9 +32,9 @@ import json
 import time
 import uuid
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from limpet._base import _log
 from limpet._base._step_name import Identity, inner_prefix, outer_steps, quote_name, split_name
@@ -67,6 +67,16 @@ _GRACE_SECONDS = 10
 # The same, after a stopping worker has cancelled the attempt. The worker must still have time to close the instance.
 _STOP_GRACE_SECONDS = 1
 _ITEMS_PROBLEM = "its items are too large to be stored with it: catch the error inside the step's function"
+
+
+class StepOptions(NamedTuple):
+    at_most_once: bool
+    retry: bool
+    independent: bool
+
+
+async def forget_errors(parent: Scope, names: Iterable[str]) -> None:
+    """Lets the cluster forget the errors of steps when the attempt fails. So far, it forgets all errors then."""
 
 
 def method_of(scope: Scope) -> Scope:
@@ -194,9 +204,10 @@ class Steps:
         self._interruptions = 0  # the warnings about functions that the end of the attempt has cancelled
 
     async def take(
-        self, parent: Scope, name: str, run: Callable[[], Awaitable[Any]], result_type: ResultType, is_once: bool
+        self, parent: Scope, name: str, run: Callable[[], Awaitable[Any]], result_type: ResultType, options: StepOptions
     ) -> Any:
         """Runs in the scope `parent`."""
+        is_once = options.at_most_once
         # A step that only waits for its turn is no longer running, as far as the method can know. Neither is a step
         # that has outlived an earlier execution of the outer function.
         while (previous := self._running.get(name)) and (previous.place or previous.parent is not parent):

@@ -12,6 +12,7 @@ from limpet._instances._step_function import find_item_type, iterate_function
 from limpet._instances._step_items import StepItems
 from limpet._instances._step_producers import Producer, Producers
 from limpet._instances._step_value import add_item
+from limpet._instances._steps import StepOptions
 from limpet._state._step_type import step_type_of
 from limpet._threads import finish
 
@@ -30,6 +31,8 @@ def yielding_step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     yields: type[T],
 ) -> "YieldingStep[T]": ...
 
@@ -41,6 +44,8 @@ def yielding_step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     yields: object = ...,
 ) -> "YieldingStep[T]": ...
 
@@ -51,6 +56,8 @@ def yielding_step(
     /,
     *arguments: *Arguments,
     at_most_once: bool = False,
+    retry: bool = False,
+    independent: bool = False,
     yields: object = FROM_ANNOTATION,
 ) -> "YieldingStep[Any]":
     """Like `step`, for a function that yields: `async for word in limpet.yielding_step("answer", ask_model, text)`.
@@ -62,7 +69,8 @@ def yielding_step(
     The function doesn't wait for the loop, and leaving the loop doesn't stop it. To stop early and keep the items so
     far, let the function return. If it raises an error, the loop gets the earlier items, and then the error.
     """
-    return YieldingStep(name, function, arguments, at_most_once, yields, lambda work: work())
+    options = StepOptions(at_most_once, retry, independent)
+    return YieldingStep(name, function, arguments, options, yields, lambda work: work())
 
 
 class _Begun(NamedTuple):
@@ -85,13 +93,13 @@ class YieldingStep(Generic[T]):
         name: str,
         function: Callable[..., Any],
         arguments: tuple[Any, ...],
-        at_most_once: bool,
+        options: StepOptions,
         yields: object,
         run_in_place: RunInPlace,
     ) -> None:
-        check_arguments("yielding_step", name, function, at_most_once)
+        check_arguments("yielding_step", name, function, options)
         self._name, self._function, self._arguments = name, function, arguments
-        self._is_once, self._yields = at_most_once, yields
+        self._options, self._yields = options, yields
         self._run_in_place = run_in_place
         self._has_ended = self._is_waiting = False
         self._known_cancellations = 0  # of the consumer's task, when it last asked for an item
@@ -167,7 +175,7 @@ class YieldingStep(Generic[T]):
         await steps.producers.wait_before(parent, name)
         # The task must not refer to this iterator, because `__del__` tells it that the loop was left.
         run = functools.partial(iterate_function, function, self._arguments, lambda item: add_item(title, item, items))
-        take = functools.partial(steps.take, parent, name, run, items, self._is_once)
+        take = functools.partial(steps.take, parent, name, run, items, self._options)
         producer = steps.producers.start(parent, name, take)
         producer.task.add_done_callback(lambda _: items.changed.set())
         self._on_consumer_end = lambda consumer: producer.cancel() if consumer.cancelled() else None

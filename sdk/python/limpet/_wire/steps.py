@@ -82,6 +82,19 @@ async def put_step(nodes: Nodes, name: str, request: bytes) -> Message:
         raise ClusterError(f"can't store the step {quote_name(name)}: {error}") from None
 
 
+async def put_note(nodes: Nodes, action: Message, note: str) -> bool:
+    """Returns False if the attempt is over."""
+    try:
+        answer = await repeat_while_full(
+            lambda: nodes.call("PutNote", patience=math.inf, note=note, **attempt_of(action))
+        )
+    except RpcError as error:
+        if error.code == Code.INVALID_ARGUMENT:
+            raise StateError(f"the cluster has refused the key's note: {error.detail}", STATE_LIMIT) from None
+        raise ClusterError(f"can't store the key's note: {error}") from None
+    return not answer.is_stale
+
+
 def read_step(step: Message) -> StepRecord:
     return StepRecord(
         step.name, step.count, StepStatus(step.status), step.value, step.error, step.streamed, order=step.order

@@ -143,6 +143,8 @@ class _Attempt:
     store_step: Callable[[StepRecord], StepRecord | None]
     open_with_fence: Callable[[int], LockedFolder | None]
     keep_ports: Callable[[FakePorts], object]
+    note: str
+    store_note: Callable[[str, str], None]  # accepts the ID of the call, and the note
     user: str | None = field(init=False)
     call_id: str = field(init=False)
     is_timer: bool = field(init=False)
@@ -260,6 +262,12 @@ class _Attempt:
         await asyncio.sleep(0)
         if not self.is_abandoned:  # otherwise, the next attempt can have begun; until then, it waits for the key
             self.store_step(record)
+
+    async def put_note(self, note: str) -> None:
+        await asyncio.sleep(0)
+        if not (self.is_cancelled or self.has_ended):
+            self.store_note(self.call_id, note)
+            self.note = note
 
     async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None:
         pass
@@ -579,7 +587,7 @@ class FakeCluster:
         if not commit.is_shared and commit.base_version != self._store.get((cls, key)).version:
             return False
         try:
-            timer_runs = self._store.commit((cls, key), commit, run.id)
+            timer_runs = self._store.commit((cls, key), commit, run.id, run.timer_call_id or run.id)
         except StateError as error:
             raise CallError(run.id, "FAILED", str(error), error.code) from error
         for run_id in timer_runs:
@@ -701,6 +709,8 @@ class FakeCluster:
                 partial(self._store_step, run),
                 partial(self._open_folder, cls, key),
                 partial(self._ports.__setitem__, (cls, key)),
+                note.text if (note := self._store.notes.get((cls, key))) else "",
+                partial(self._store.put_note, (cls, key)),
             )
             attempt.method = method
             run.is_running = True
@@ -891,7 +901,7 @@ class _Transport:
 
     async def delete_key(self, cls: Class, key: str) -> bool:
         cluster = self._cluster
-        if (cls, key) not in cluster._store.rows:
+        if (cls, key) not in cluster._store.rows and (cls, key) not in cluster._store.notes:
             return False
         for run_id in cluster._store.replace((cls, key), Row()):
             await self.cancel(run_id)

@@ -18,6 +18,7 @@ from limpet._state._changes import apply_changes
 from limpet._state._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
 from limpet._state._lists import APPEND_ITEMS
 from limpet._state._state_type import Fields
+from limpet._task import MAX_NOTE_BYTES
 from limpet.testing._fake_events import FakeEvents
 from limpet.testing._fake_steps import FakeSteps
 
@@ -49,6 +50,11 @@ class FakeTimer:
         return self._envelope.get("input")
 
 
+class FakeNote(NamedTuple):
+    text: str
+    call_id: str  # of the call whose commit deletes the note
+
+
 class FakeList(NamedTuple):
     generation: str
     items: list[bytes]
@@ -76,6 +82,7 @@ class FakeStore:
         self._on_deleted_folder = on_deleted_folder
         self.now = datetime.now(UTC)
         self.rows: dict[Key, Row] = {}
+        self.notes: dict[Key, FakeNote] = {}
         self.events: dict[Key, FakeEvents] = defaultdict(lambda: FakeEvents(lambda: self.now))
 
     def move_clock(self, now: datetime) -> None:
@@ -86,7 +93,7 @@ class FakeStore:
     def get(self, key: Key) -> Row:
         return self.rows.get(key) or Row()
 
-    def commit(self, key: Key, commit: Commit, run_id: str) -> list[str]:
+    def commit(self, key: Key, commit: Commit, run_id: str, call_id: str) -> list[str]:
         """Applies a commit, or raises `StateError` at a limit. Returns the runs of other timers that it has removed."""
         old = Row() if commit.destroys else self.get(key)
         timers = {name: t for name, t in old.timers.items() if t._run_id != run_id and name not in commit.timers}
@@ -106,11 +113,14 @@ class FakeStore:
                     row.lists[name] = FakeList(commit.version, remaining)
             if items:
                 row.lists.setdefault(name, FakeList(commit.version, [])).items.extend(items)
+        if (note := self.notes.get(key)) and (note.call_id == call_id or commit.destroys):
+            del self.notes[key]
         self.events[key].commit(commit.events, destroys=commit.destroys, has_data=row.has_data)
         return [other for other in self._put(key, row) if other != run_id]
 
     def replace(self, key: Key, row: Row) -> list[str]:
         """Like `_put`, for a deletion or an import. The key's watchers get a reset."""
+        self.notes.pop(key, None)
         self.events[key].replace(is_import=bool(row.version))
         return self._put(key, row)
 
@@ -122,6 +132,14 @@ class FakeStore:
         if old.folder and not row.folder:
             self._on_deleted_folder(key, old.folder)
         return [t._run_id for t in old.timers.values() if t._run_id and t not in row.timers.values()]
+
+    def put_note(self, key: Key, call_id: str, note: str) -> None:
+        if key[0].state_type is None:
+            raise StateError("the cluster has refused the key's note: its class isn't stored", STATE_LIMIT)
+        if (size := len(note.encode())) > MAX_NOTE_BYTES:
+            problem = f"it has {size} bytes, but the limit is {MAX_NOTE_BYTES}"
+            raise StateError(f"the cluster has refused the key's note: {problem}", STATE_LIMIT)
+        self.notes[key] = FakeNote(note, call_id)
 
     def put_folder(self, key: Key, path: Path) -> None:
         keep = key[0].keep
