@@ -16,7 +16,7 @@ import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
 import { type ItemRange, type ListPage, type ReadListOptions, readListPage } from './list-page.js';
 import type { PortName } from './port.js';
-import { isInsideKey, StepScope } from './scope.js';
+import { isInsideKey, type Scope, StepScope } from './scope.js';
 import type { JsonItem } from './state/json-item.js';
 import type { VersionedFields } from './state/state-type.js';
 import type { Stateful } from './stateful.js';
@@ -182,9 +182,9 @@ export interface Parent {
   /** Stays the same during one execution of the task, method, hook or step. */
   readonly execution: object;
   readonly isHook: boolean;
+  /** Missing for a task of the SDK. */
+  readonly scope?: Scope;
   readonly signal: AbortSignal | undefined;
-  /** Resolves when the errors that have led the method to this call are stored. */
-  storeErrors?(): Promise<void> | undefined;
   takeChildIndex(): number;
 }
 

@@ -117,7 +117,7 @@ export class StepInterrupted extends NonRetryableError {
 
   constructor(
     readonly stepName: string,
-    /** The result of `stepId()` in the step's function. */
+    /** The ID that the step's function has got. */
     readonly stepId: string,
     /** The step's name in the message, with the names of its outer steps. */
     shownName: string = show(stepName),
@@ -127,6 +127,20 @@ export class StepInterrupted extends NonRetryableError {
         `check whether it took effect (its ID is ${stepId})`,
     );
   }
+}
+
+/**
+ * StepError is the copy of a step's error whose class can't be rebuilt, such as an error of axios. It has the original's
+ * message, and its members that are texts, numbers or booleans. Reading any other member of the original throws.
+ */
+export class StepError extends Error {
+  /** The original's name, or the name of its class if the name was 'Error'. */
+  override name = 'StepError';
+  /** The original's member `type`, or else the name of its class. */
+  declare readonly type: string;
+  declare readonly code?: string | number;
+  declare readonly status?: string | number;
+  readonly [member: string]: unknown;
 }
 
 /** CircleError reports that a method has stopped waiting for a call, because that call could never have begun. */

@@ -29,20 +29,20 @@ export {
   NonRetryableError,
   RetryAfterError,
   StateError,
+  StepError,
   StepInterrupted,
 } from './errors.js';
 export { Folder, type FolderOptions } from './folder.js';
 export { type CurrentCall, currentCall } from './instances/current-call.js';
-export { type RunningStep, type StepOptions, step, stepId } from './instances/step.js';
-export { yieldingStep } from './instances/yielding-step.js';
+export type { RunningStep, StepOptions } from './instances/step.js';
 export type { ListPage, ReadListOptions } from './list-page.js';
 export { Port, type PortOptions, type StartOptions } from './port.js';
 export { Resource, type ResourceAmount } from './resource.js';
-export { currentCallId, log } from './scope.js';
+export { log } from './scope.js';
 export { JsonItem } from './state/json-item.js';
 export { Stateful } from './stateful.js';
 export { Stored, type TimerOptions, type TimerTarget } from './stored.js';
 export { type ReadonlyList, StoredList } from './stored-list.js';
-export { currentUser, type TicketOptions, type UrlOptions } from './tickets.js';
+export type { TicketOptions, UrlOptions } from './tickets.js';
 export type { Update, Updates, WatchOptions } from './watch.js';
 export type { Worker, WorkerOptions } from './worker.js';

@@ -13,6 +13,7 @@ import { maxStepStreamedBytes } from './state/limits.js';
 import type { StepGuard } from './state/step-guard.js';
 import type {
   Commit,
+  LoadChildKeysResponse,
   LoadItemsRequest,
   LoadItemsResponse,
   LoadStepsResponse,
@@ -35,8 +36,9 @@ export interface FencedKey {
 /** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */
 export interface Task extends FencedKey {
   readonly runId: string;
-  /** Only the call of a timer has it. It is the same in all tries of the timer. */
+  /** The ID that all tries of a timer share, or the ID of the failed call that this call continues. Other calls lack it. */
   readonly callId?: string | undefined;
+  readonly isTimer?: boolean;
   readonly signal: AbortSignal;
   /** Like `signal.aborted`. A real worker creates the signal only at its first use, because that is slow in Node.js 20. */
   readonly isAborted?: boolean;
@@ -65,6 +67,8 @@ export interface Task extends FencedKey {
   readonly steps?: StepStore;
   /** True if earlier attempts had stored steps when this one was assigned. */
   readonly hasSteps?: boolean;
+  /** True if the attempt could find earlier calls of other keys when it was assigned. */
+  readonly hasChildren?: boolean;
   /** The JSON of the key's note when the task was assigned. See putNote. */
   readonly note?: string | undefined;
   /** Only calls and free runs have it. */
@@ -95,7 +99,15 @@ export interface ChildCounts {
   readonly calls: Map<string, number>;
 }
 
-export const stepStatuses = { started: 1, done: 2, failed: 3, raised: 4, unstorable: 5 } as const;
+export const stepStatuses = {
+  started: 1,
+  done: 2,
+  failed: 3,
+  raised: 4,
+  unstorable: 5,
+  cancelled: 6,
+  callFailed: 7,
+} as const;
 
 /** StepPage selects the stored steps after an earlier page, or none. */
 export interface StepPage {
@@ -103,11 +115,12 @@ export interface StepPage {
   readonly onlyCheck?: boolean;
 }
 
-/** StepStore gives an attempt the stored steps of its call. Its requests are LoadSteps, PutStep and ReportUnusedSteps. */
+/** StepStore gives an attempt the stored steps of its call, and its earlier calls of other keys. */
 export interface StepStore {
   /** The nodes' setting max-message, which limits the request of put. */
   readonly maxRequestBytes: number;
   load(page: StepPage): Promise<LoadStepsResponse>;
+  loadChildren(after: string): Promise<LoadChildKeysResponse>;
   put(step: MethodStep): Promise<PutStepResponse>;
   /** Stores a result although the attempt's signal has aborted, and gives up after limitMs. */
   putLate(step: MethodStep, limitMs: number): Promise<void>;
@@ -222,6 +235,8 @@ export class Scope implements ChildCounter {
   atMostOnceSteps = 0;
   /** Runs after the method has returned, while steps can still be stored. It must not reject. */
   afterReturn: (() => Promise<void>) | undefined;
+  /** The error with which the attempt fails, even if the method catches it. See `refuse`. */
+  refusal: { readonly error: unknown } | undefined;
   #warned: Set<string> | undefined;
 
   constructor(
@@ -247,8 +262,13 @@ export class Scope implements ChildCounter {
 
   /** warn writes to the worker's log, and until the end of the scope also to the call's log. */
   warn(message: string): void {
-    this.log.warn(`${titleOf(this.definition, this.key)}, run ${this.task?.runId}: ${message}`);
+    this.warnLocally(message);
     if (!this.hasEnded) this.owner?.log?.('WARN', message);
+  }
+
+  /** warnLocally writes only to the worker's log. */
+  warnLocally(message: string): void {
+    this.log.warn(`${titleOf(this.definition, this.key)}, run ${this.task?.runId}: ${message}`);
   }
 
   /** warnOnce is like warn, but writes only the first warning about each topic. */
@@ -272,7 +292,9 @@ export class StepScope implements ChildCounter {
   hasFailed = false;
   /** True if this execution or an earlier execution in the attempt has taken an inner step. */
   hasInnerSteps = false;
-  /** True if this execution has stored or replayed an error of an inner step, at any depth. */
+  /** True if the function has got a refusal. Then neither its result nor its error is stored. */
+  wasRefused = false;
+  /** True if this execution has stored or replayed an error of an inner step that isn't kept, at any depth. */
   hasInnerErrors = false;
   /** The JSON of the streamed chunks, and the size of a list with all of them. */
   readonly chunks: string[] = [];
@@ -282,6 +304,7 @@ export class StepScope implements ChildCounter {
   /** The stored name, and the start of the stored names of the inner steps. */
   readonly name: string;
   readonly innerPrefix: string;
+  readonly count: number;
   /** This execution, and then the executions of its outer steps. */
   readonly chain: readonly StepScope[];
   /** The start of the step's own range of child indexes. So a skipped step doesn't shift the method's child indexes. */
@@ -304,6 +327,7 @@ export class StepScope implements ChildCounter {
     readonly guard: StepGuard | undefined,
   ) {
     this.name = step.name;
+    this.count = step.count;
     this.innerPrefix = prefixInside(step);
     this.chain = [this, ...(outer?.chain ?? [])];
     this.#firstChildIndex = 2 ** 30 + (Number.parseInt(id.slice(0, 8), 16) % 2 ** 29);
@@ -351,12 +375,13 @@ function currentPlace(): Scope | StepScope | undefined {
 }
 
 /**
- * placeOfSteps is like currentPlace, but doesn't skip an ended step that has taken inner steps. A late step is refused there,
- * because the function's next execution would take it again with another ID.
+ * placeOfSteps is like currentPlace, but doesn't skip an ended step that has taken inner steps, or a timer or promise of a
+ * failed step. A late step can't begin there, because the function's next execution would take it again with another ID.
  */
 export function placeOfSteps(): Scope | StepScope | undefined {
   const origin = storage.getStore();
-  const owner = origin instanceof StepScope && origin.chain.find((step) => !step.hasEnded || step.hasInnerSteps);
+  const owns = (step: StepScope) => !step.hasEnded || step.hasInnerSteps || (step.hasFailed && isTimerOrPromise());
+  const owner = origin instanceof StepScope && origin.chain.find(owns);
   return owner || currentScope();
 }
 
@@ -376,16 +401,6 @@ export function currentStep(): StepScope | undefined {
 export function outlivedStep(): StepScope | undefined {
   const origin = storage.getStore();
   return origin instanceof StepScope && origin.hasEnded && isTimerOrPromise() ? origin : undefined;
-}
-
-/**
- * currentCallId returns an ID for the idempotency keys of the running call. It is the same in all tries of a timer, each
- * of which is a new run. In other calls, it equals `runId`. It throws outside of a call.
- */
-export function currentCallId(): string {
-  const scope = currentScope();
-  if (!scope?.task || scope.hasEnded) throw new Error('currentCallId is available only during a call, load or save');
-  return scope.task.callId ?? scope.task.runId;
 }
 
 /** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */

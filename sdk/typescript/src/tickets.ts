@@ -12,7 +12,6 @@ import {
 } from './base/options.js';
 import type { Definition } from './definition.js';
 import { aPortName, maxPorts } from './port.js';
-import { currentScope } from './scope.js';
 import type { CreateTicketRequest, CreateUrlRequest } from './wire/generated.js';
 
 /**
@@ -20,7 +19,7 @@ import type { CreateTicketRequest, CreateUrlRequest } from './wire/generated.js'
  * methods, and PortName the union of its ports.
  */
 export interface TicketOptions<Name = string, PortName = never> {
-  /** The user's name or ID, which methods read with `currentUser`. */
+  /** The user's name or ID, which methods read as `currentCall().user`. */
   user: string;
   /** Up to 32 methods that the user can call, and whose text the user can see. By default, there are none. */
   methods?: readonly Name[] | undefined;
@@ -110,13 +109,4 @@ function checkKeyAndUser(where: string, key: string, user: string | undefined): 
 function checkPort(where: string, field: string, name: unknown): string {
   if (aPortName.accepts(name)) return name as string;
   throw invalid(where, field, name, `the name of a field with a Port: ${aPortName.allowed}`);
-}
-
-/**
- * currentUser returns the user in the ticket that has started the running method or hook. It returns undefined for a call
- * without a ticket, such as a child or the call of a timer, and in work that has outlived its method.
- */
-export function currentUser(): string | undefined {
-  const scope = currentScope();
-  return scope?.hasEnded ? undefined : scope?.task?.user;
 }

@@ -21,12 +21,13 @@ import {
   CallError,
   CircleError,
   ClusterError,
+  codes,
   describeLargeArgument,
   guessError,
   messageOf,
   readMarkedError,
 } from '../errors.js';
-import { stepsOf } from '../instances/steps.js';
+import { ChildCall } from '../instances/child-calls.js';
 import type { ItemRange, ListPage } from '../list-page.js';
 import { currentScope, currentStep } from '../scope.js';
 import type { VersionedFields } from '../state/state-type.js';
@@ -60,7 +61,7 @@ interface Trigger {
   readonly waitsSince: number | undefined;
   readonly patienceMs: number;
   /** The trigger waits for this promise in its line, so that it keeps its position. */
-  readonly errorsStored: Promise<void> | undefined;
+  readonly ready: Promise<void> | undefined;
   readonly signals: readonly AbortSignal[];
 }
 
@@ -88,9 +89,11 @@ export class ClusterBackend implements Backend {
   async call(request: Request): Promise<unknown> {
     const step = currentScope() ? undefined : adapterIfUsed()?.callAsStep(this.#workflowOf(request), request, this.log);
     if (step) return decodeResult(await step, request);
-    const [runId, result] = await this.#start(request, true);
+    const { starting, child } = this.#start(request, true);
+    const [runId, result] = await starting;
     try {
-      return await this.#result(runId, request, result);
+      const outcome = this.#result(runId, request, result);
+      return await (child ? child.handOver(runId, outcome) : outcome);
     } catch (error) {
       if (error instanceof CircleError) await this.#cancel(runId); // the call must not run after its caller has failed
       throw error;
@@ -98,7 +101,9 @@ export class ClusterBackend implements Backend {
   }
 
   async start(request: Request): Promise<Call<unknown>> {
-    return this.#callOf((await this.#start(request, false))[0], request);
+    const { starting, child } = this.#start(request, false);
+    const call = this.#callOf((await starting)[0], request);
+    return child ? child.follow(call) : call;
   }
 
   async attach(runId: string, address: Address, latestAttempt: boolean): Promise<Call<unknown>> {
@@ -207,10 +212,11 @@ export class ClusterBackend implements Backend {
     return workflowName(qualify(this.settings, definition.name), method);
   }
 
-  #start(request: Request, isAwaited: boolean): Promise<Started> {
+  #start(request: Request, isAwaited: boolean): { starting: Promise<Started>; child: ChildCall | undefined } {
     const { definition, method, key, input } = request;
     const parent = currentParent();
     const childIndex = parent?.takeChildIndex();
+    const childKey = parent && (parent.isHook ? `hook-${randomUUID()}` : nextChildKey(parent.execution, request));
     // The ID is in the metadata and not in a header, because an agent gives each try a header of its own.
     const metadata = { 'limpet.request_id': randomUUID(), ...traceMetadata(), ...request.metadata };
     const encoded = encodeRequest('TriggerWorkflow', {
@@ -220,8 +226,10 @@ export class ClusterBackend implements Backend {
       parentId: parent?.runId,
       parentTaskRunExternalId: parent?.taskRunId,
       childIndex,
-      childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request)),
+      childKey,
     });
+    const child =
+      parent?.scope && ChildCall.begin(parent.scope, request, childKey as string, () => this.#isAtMostOnce(request));
     const line = `${definition.name}/${key}`;
     const waitsSince = !method.shared && this.#lines.isBusy(line) ? performance.now() : undefined;
     const trigger = {
@@ -229,18 +237,24 @@ export class ClusterBackend implements Backend {
       encoded,
       waitsSince,
       patienceMs: parent ? childStartMs : startMs,
-      errorsStored: parent?.storeErrors?.(),
+      ready: child?.ready,
       signals: signalsOf(request),
     };
     // The answer to triggerAndWait can come late, which would delay the next trigger of the key.
     const sending = method.shared
       ? this.#send(trigger, isAwaited)
       : this.#lines.run(line, (isLast) => this.#send(trigger, isAwaited && isLast));
-    return publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals));
+    return { starting: publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals)), child };
+  }
+
+  /** isAtMostOnce asks the cluster, because the workers of the method can have newer options than this process. */
+  async #isAtMostOnce(address: Address): Promise<boolean> {
+    const request = { workflow: this.#workflowOf(address) };
+    return (await this.#nodes.call('GetMethod', request, { patienceMs: childStartMs })).isAtMostOnce;
   }
 
   async #send({ request, encoded, signals, ...trigger }: Trigger, waits: boolean): Promise<Started> {
-    if (trigger.errorsStored) await trigger.errorsStored;
+    if (trigger.ready) await trigger.ready;
     // In a long line, the time counts from the latest trigger that the cluster has accepted.
     const deadline = Math.max(
       (trigger.waitsSince ?? performance.now()) + trigger.patienceMs,
@@ -318,7 +332,7 @@ export class ClusterBackend implements Backend {
       if (code) return new CallError(runId, status as CallError['status'], error, code);
     } catch (error) {
       for (const signal of signalsOf(address)) signal.throwIfAborted();
-      if (hasCode(error, 'NOT_FOUND')) return cannotWait(runId, error);
+      if (hasCode(error, 'NOT_FOUND')) return currentAttempt() ? notRecorded(runId) : cannotWait(runId, error);
     }
     return guessError(runId, text);
   }
@@ -375,6 +389,12 @@ function publicError(what: string, error: unknown): unknown {
   return new ClusterError(`${what}: ${problem}`, error.status);
 }
 
+/** notRecorded returns the error for a call of an earlier attempt that has left the history. */
+function notRecorded(runId: string): CallError {
+  const reason = 'the cluster no longer has the outcome of this call, which may have taken effect';
+  return new CallError(runId, 'FAILED', reason, codes.notRecorded);
+}
+
 function decodeResult(envelope: Envelope, { method }: Address): unknown {
   try {
     return decodeValue(envelope, 'output') ?? null;
@@ -393,8 +413,7 @@ function currentAttempt(): Attempt | undefined {
 function currentParent(): Parent | undefined {
   const [scope, attempt] = [currentScope(), currentAttempt()];
   if (!scope) return adapterIfUsed()?.currentParent();
-  const step = currentStep();
-  const execution = step ?? scope;
+  const execution = currentStep() ?? scope;
   return (
     attempt && {
       runId: attempt.runId,
@@ -402,7 +421,7 @@ function currentParent(): Parent | undefined {
       execution,
       isHook: scope.isHook,
       signal: scope.isHook ? undefined : attempt.signal, // a load goes on after its call has ended
-      storeErrors: () => stepsOf(scope)?.storeErrors(step),
+      scope,
       takeChildIndex: () => execution.takeChildIndex(),
     }
   );

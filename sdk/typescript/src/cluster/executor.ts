@@ -11,8 +11,8 @@ import { type Envelope, parseJson } from '../base/values.js';
 import { untilAborted } from '../base/waiting.js';
 import { type Method, titleOf } from '../definition.js';
 import { codes, describeTooLarge, markError, NonRetryableError } from '../errors.js';
-import { describeFailure } from '../instances/failure.js';
 import type { Instances } from '../instances/instances.js';
+import { explainFailure } from '../instances/steps.js';
 import {
   type ChildCounter,
   type FolderStore,
@@ -64,7 +64,9 @@ export class Attempt implements Task {
   fence = 0;
   user: string | undefined;
   callId: string | undefined;
+  isTimer = false;
   hasSteps = false;
+  hasChildren = false;
   note: string | undefined;
   store: TaskStore | undefined;
   freedVersion: string | undefined;
@@ -320,6 +322,9 @@ export class Executor {
     Object.assign(attempt, { key, fence: Number(fence), user: metadata['limpet.pin.user'] || undefined });
     attempt.callId = metadata['limpet.pin.call'] || undefined;
     attempt.hasSteps = metadata['limpet.pin.steps'] === 'true';
+    attempt.hasChildren = metadata['limpet.pin.children'] === 'true';
+    // A call that continues a failed call has an ID too, but it always has a parent.
+    attempt.isTimer = !!attempt.callId && !action.parentWorkflowRunId;
     attempt.note = metadata['limpet.pin.note'] || undefined;
     this.#cancelOutdated(attempt);
     const version = metadata['limpet.pin.version'];
@@ -343,11 +348,12 @@ export class Executor {
     );
   }
 
-  reportFailure({ assignment, handler, key, runId }: Attempt, error: unknown): void {
-    const { code, reason, isFinal, retryAfterMs } = describeFailure(error);
+  reportFailure(attempt: Attempt, error: unknown): void {
+    const { assignment, handler, key, runId } = attempt;
+    const { code, reason, isFinal, retryAfterMs } = explainFailure(attempt, error);
     const stack = code === codes.crash ? stackOf(error) : '';
     // For these codes, the class's author must act, and not the caller.
-    if (code === codes.crash || code === codes.badState || code === codes.stateLimit) {
+    if (code === codes.crash || code === codes.badState || code === codes.stateLimit || code === codes.stepRefused) {
       const what = `${workflowName(handler.space, handler.method)} has failed for the key ${show(key)}, in run ${runId}`;
       this.log.warn(`${what}\n${reason}\n${stack}`.trimEnd());
     }

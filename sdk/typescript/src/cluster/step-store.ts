@@ -1,12 +1,13 @@
-import { showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
 import { codes, StateError } from '../errors.js';
+import { titleOfEntry } from '../instances/step-values.js';
 import type { StepPage, StepStore } from '../scope.js';
 import { kinds } from '../wire/call-stream.js';
 import { encodeRequest, hasCode, type RpcError } from '../wire/connection.js';
 import type {
   AssignedAction,
   LateStep,
+  LoadChildKeysResponse,
   LoadStepsResponse,
   MethodStep,
   PutNoteResponse,
@@ -44,6 +45,14 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
     }
   }
 
+  async loadChildren(after: string): Promise<LoadChildKeysResponse> {
+    try {
+      return await this.send(() => this.nodes.call('LoadChildKeys', { ...this.attempt, after }, this.tries));
+    } catch (error) {
+      throw publicError("can't load the earlier calls of other keys", error);
+    }
+  }
+
   async putLate(step: MethodStep, limitMs: number): Promise<void> {
     const limit = new AbortController();
     const store = new ClusterStepStore(this.nodes, this.action, limit.signal, () => {}, this.late);
@@ -64,7 +73,7 @@ export class ClusterStepStore extends AttemptStore implements StepStore {
 
   async put(step: MethodStep, late?: LateStep): Promise<PutStepResponse> {
     const request = encodeRequest('PutStep', { ...this.attempt, step, late });
-    const describe = () => `can't store the step ${showStep(step.name)}`;
+    const describe = () => `can't store ${titleOfEntry(step)}`;
     // A node refuses a larger message with RESOURCE_EXHAUSTED, which would be tried for ever.
     if (request.length > this.nodes.maxMessage) {
       const problem = `it has ${request.length} bytes, but max-message is ${this.nodes.maxMessage}`;

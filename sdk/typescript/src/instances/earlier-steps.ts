@@ -1,5 +1,6 @@
+import { createHash } from 'node:crypto';
 import { prefixInside } from '../base/step-name.js';
-import { stepStatuses } from '../scope.js';
+import { stepStatuses, type Task } from '../scope.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
 
 /** keyOf identifies a step in its call. The IDs of steps are derived from it, so it must never change. */
@@ -7,9 +8,23 @@ export function keyOf({ name, count }: StepName): string {
   return `${count}:${name}`;
 }
 
+/** idOfStep returns a UUID of version 5 in the namespace of the call's ID. All libraries and releases must agree on it. */
+export function idOfStep({ callId, runId }: Task, step: StepName): string {
+  const namespace = Buffer.from((callId ?? runId).replaceAll('-', ''), 'hex');
+  const hash = createHash('sha1').update(namespace).update(keyOf(step)).digest();
+  hash[6] = (hash.readUInt8(6) & 0x0f) | 0x50;
+  hash[8] = (hash.readUInt8(8) & 0x3f) | 0x80;
+  return hash.toString('hex', 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
+}
+
+/** isAtMostOnce is true for the start and the outcome of a step that runs at most once. Older entries lack the flag. */
+export function isAtMostOnce(step: MethodStep): boolean {
+  return step.isAtMostOnce || step.status === stepStatuses.started || step.status === stepStatuses.failed;
+}
+
 /** isOrdinaryError is true for the errors that aren't an outcome, so that their step keeps its count. */
 export function isOrdinaryError({ status }: MethodStep): boolean {
-  return status === stepStatuses.raised || status === stepStatuses.unstorable;
+  return status === stepStatuses.raised || status === stepStatuses.unstorable || status === stepStatuses.cancelled;
 }
 
 /** EarlierSteps has the steps that earlier attempts have stored. Each use of a step gets its next error, and then its outcome. */
@@ -22,7 +37,7 @@ export class EarlierSteps {
   readonly #queues = new Map<string, MethodStep[]>();
 
   /** `steps` is in the order of the node's list. */
-  constructor(private readonly steps: readonly MethodStep[]) {
+  constructor(readonly steps: readonly MethodStep[]) {
     this.lastOrder = steps.reduce((highest, { order }) => Math.max(highest, order), 0);
     this.size = steps.filter((step) => !isOrdinaryError(step)).length;
     for (const [index, step] of steps.entries()) {
@@ -53,12 +68,12 @@ export class EarlierSteps {
     return queue?.shift();
   }
 
-  /** discardInnerErrors removes the errors that belong to the execution of an outer function that has ended with `error`. */
+  /** discardInnerErrors removes the unkept errors of the execution of an outer function that has ended with `error`. */
   discardInnerErrors(error: MethodStep): void {
     const prefix = prefixInside(error);
     for (const [key, queue] of this.#queues) {
       if (!queue[0]?.name.startsWith(prefix)) continue;
-      const rest = queue.filter((step) => !isOrdinaryError(step) || step.order > error.order);
+      const rest = queue.filter((step) => !isOrdinaryError(step) || step.isKept || step.order > error.order);
       if (rest.length > 0) this.#queues.set(key, rest);
       else this.#queues.delete(key);
     }

@@ -21,7 +21,7 @@ import { HeldFolder, lostFolder } from './held-folder.js';
 import { HeldPorts, lostPorts } from './held-ports.js';
 import type { LocalResources } from './local-resources.js';
 import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
-import { noteReturn, stepsOf } from './steps.js';
+import { finishSteps, stepsOf } from './steps.js';
 
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
@@ -297,15 +297,14 @@ export class Hooks {
         running.then((value) => scope.afterReturn?.().then(() => resolve(value)) ?? resolve(value), giveUp);
         entry.folder?.keepFor(running);
       });
+      const finishing = task && !isHook && finishSteps(scope, task);
+      if (finishing) await finishing;
       scope.hasReturned = true;
-      const steps = stepsOf(scope);
-      if (steps && task?.signal.aborted) await steps.waitForRunning();
-      else if (task && !isHook) noteReturn(scope, task);
       return result;
     } catch (error) {
       const steps = stepsOf(scope);
       if (steps && !entry.isGivenUp) await steps.waitForRunning();
-      throw error;
+      throw scope.refusal ? scope.refusal.error : error;
     } finally {
       task?.times?.end();
       scope.end();

@@ -113,7 +113,7 @@ export class Instances {
   /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
   call(method: Method, envelope: Envelope, task: Task): Promise<Envelope> {
     // Such a call was queued before the method got the option, or an older worker has registered the class again.
-    if (method.timerOnly && !task.callId) return Promise.reject(new NonRetryableError(describeTimerOnly(method)));
+    if (method.timerOnly && !task.isTimer) return Promise.reject(new NonRetryableError(describeTimerOnly(method)));
     // Nodes name a user for each call with a ticket, and for no other call.
     const isUnchecked = !!task.user && !method.input;
     if (isUnchecked && hasArgument(method, envelope)) return Promise.reject(this.#refuseUnchecked(method));

@@ -11,14 +11,17 @@ import {
   RetryAfterError,
   reasonOf,
   StateError,
+  StepError,
   StepInterrupted,
 } from '../errors.js';
 import { decodeExactly, encodeExactly } from '../state/json.js';
 import type { MethodStep } from '../wire/generated.js';
 import { describeFailure } from './failure.js';
 
-// A step stores its error as JSON, and later attempts rebuild it. All libraries read the members message, code, final and
-// type. The member typescript has the details that only this library can use.
+// A step's error is encoded as JSON, and each attempt, also the first, gets a copy that is rebuilt from it. All libraries read
+// the members message, code, final and type. The member typescript has the details that only this library can use.
+//
+// The errors of HTTP clients have their request, with its API key. So the copy has no objects of an unknown class's error.
 //
 // An ordinary step can run again after its error, and its calls of other keys are then numbered on. An attempt that only
 // gets the copy must continue with the same numbers to find those calls, so typescript_children has the counts.
@@ -54,7 +57,15 @@ const maxDetailLength = 64 << 10;
 const maxReasonLength = 4 << 10;
 const maxNameLength = 256;
 const maxNestedErrors = 20;
-const maxLacks = 10;
+const maxLacks = 30;
+
+/** Texts and objects with such a name are left out, and so are addresses with a password or a query. */
+const credentialName = /header|^auth$|authorization|token|secret|passw|api.?key|cookie|credential/i;
+const addressWithCredential = /^[a-z][\w+.-]*:\/\/\S*[?@]/i;
+/** Node.js and this library read these members of any error, so reading them never throws. */
+const commonMembers = ['name', 'message', 'stack', 'cause', 'errors', 'code', 'status', 'type', 'then', 'toJSON'];
+
+const copies = new WeakSet<object>();
 
 /** Details describes a thrown value. Members and values are JSON texts. */
 type Details =
@@ -66,119 +77,140 @@ type Details =
       readonly name: string;
       readonly message: string;
       readonly members: Record<string, string>;
+      /** The names of the members that were left out. */
+      readonly lacks?: string[] | undefined;
       readonly cause: Details | undefined;
       readonly errors: Details[] | undefined;
     };
 
-/** Room is the space that is left for the details of an error, and collects the parts that its copy will lack. */
+/** Room is the space that is left for the details of an error. */
 interface Room {
   length: number;
   errors: number;
-  readonly lacks: Set<string>;
 }
 
-export type EncodedError = Pick<MethodStep, 'value' | 'error'> & { lacks: string[] };
+export type EncodedError = Pick<MethodStep, 'value' | 'error'>;
 
-/**
- * encodeError returns the fields of a step's error. Members that aren't JSON, or are too large, are left out. `lacks` names
- * each difference between the error and its copy, apart from the stack.
- */
+/** isCopy reports whether decodeError has made an error. */
+export function isCopy(error: unknown): boolean {
+  return copies.has(error as object);
+}
+
+/** encodeError returns the fields of a step's error. It accepts any thrown value. */
 export function encodeError(error: unknown, counts?: StoredCounts): EncodedError {
+  let typescript: Details;
   try {
-    return encodeReadable(error, counts);
+    typescript = describe(error, { length: maxDetailLength, errors: maxNestedErrors });
   } catch {
-    // A getter has thrown, or a standard member has an unusual type. The method must still get its own error.
-    return { ...encodeReadable(new Error("the error can't be read"), counts), lacks: ['all parts of the error'] };
+    // A getter of a standard member has thrown.
+    typescript = describe(new Error("the error can't be read"), { length: maxDetailLength, errors: 0 });
   }
-}
-
-function encodeReadable(error: unknown, counts: StoredCounts | undefined): EncodedError {
-  const room = { length: maxDetailLength, errors: maxNestedErrors, lacks: new Set<string>() };
-  const typescript = describe(error, room, '');
-  const shown = 'thrown' in typescript && room.lacks.size > 0 ? JSON.parse(typescript.thrown) : error;
+  const copy = rebuild(typescript);
   const value = JSON.stringify({
-    message: messageOf(shown).slice(0, maxMessageLength),
-    code: error instanceof AppError ? error.code : undefined,
-    final: describeFailure(error).isFinal,
-    type: isError(error) ? String(error.name).slice(0, maxReasonLength) : typeof error,
+    message: messageOf(copy).slice(0, maxMessageLength),
+    code: copy instanceof AppError ? copy.code : undefined,
+    final: describeFailure(copy).isFinal,
+    type: isError(copy) ? copy.name : typeof copy,
     typescript,
     typescript_children: counts,
   });
-  const reason = reasonOf(shown).slice(0, maxReasonLength).replaceAll('\0', '\\0');
-  return { value, error: reason, lacks: [...room.lacks].slice(0, maxLacks) };
+  return { value, error: reasonOf(copy).slice(0, maxReasonLength).replaceAll('\0', '\\0') };
 }
 
-/** describe returns the details of a thrown value. `path` is empty, or leads to a nested error and ends with a dot. */
-function describe(error: unknown, room: Room, path: string): Details {
-  const shorten = (text: unknown, member: string) => {
-    const kept = String(text).slice(0, Math.min(maxMessageLength, room.length));
+function describe(error: unknown, room: Room): Details {
+  const shorten = (text: unknown, limit: number) => {
+    const kept = String(text).slice(0, Math.min(limit, room.length));
     room.length -= kept.length;
-    if (kept !== text) room.lacks.add(`a part of ${path}${member}`);
     return kept;
   };
-  const encode = (read: () => unknown, name: string) => {
-    try {
-      const value = read();
-      if (name && value === undefined) return undefined;
-      const json = encodeExactly('error', value);
-      if (name.length + json.length <= room.length) {
-        room.length -= name.length + json.length;
-        return json;
-      }
-    } catch {
-      // The value isn't JSON.
-    }
-    room.lacks.add(name ? path + name : path.slice(0, -1) || 'the thrown value');
-    return undefined;
-  };
-  if (!isError(error)) return { thrown: encode(() => error, '') ?? JSON.stringify(summarize(error)) };
+  if (!isError(error)) {
+    const thrown =
+      typeof error === 'string'
+        ? JSON.stringify(shorten(error, maxMessageLength).replace(/\p{Cs}/gu, '\ufffd'))
+        : encode('', error, room);
+    return thrown === undefined ? describeValue(error, room) : { thrown };
+  }
   const [known, Base] = Object.entries(classes).find(([, type]) => error instanceof type) ?? ['Error', Error];
-  const isFinalOfSdk = known === 'Error' && describeFailure(error).isFinal;
   const type = String(error.constructor?.name).slice(0, maxNameLength);
-  if (Object.getPrototypeOf(error) !== Base.prototype) {
-    room.lacks.add(`the class ${type}${path && ` of ${path.slice(0, -1)}`}`);
-  }
-  const [name, message] = [shorten(error.name, 'name'), shorten(error.message, 'message')];
-  const special = ['name', 'message', 'cause', ...(error instanceof AggregateError ? ['errors'] : [])];
-  const members = [...new Set(['code', ...Object.keys(error)])].flatMap((member) => {
-    const json = special.includes(member) ? undefined : encode(() => Reflect.get(error, member), member);
-    return json === undefined ? [] : [[member, json]];
-  });
-  for (const member of hiddenMembersOf(error)) {
-    if (![...special, 'code', 'stack'].includes(member)) room.lacks.add(path + member);
-  }
-  const nest = (other: unknown, member: string) => {
-    if (room.errors-- > 0) return [describe(other, room, `${path}${member}.`)];
-    room.lacks.add(path + member);
-    return [];
-  };
+  const [name, message] = [String(error.name).slice(0, maxNameLength), shorten(error.message, maxMessageLength)];
+  const keepsObjects = known !== 'Error' || Object.getPrototypeOf(error) === Base.prototype;
+  const errors = error instanceof AggregateError && Array.isArray(error.errors) ? error.errors : undefined;
+  const nest = (other: unknown) => (room.errors-- > 0 ? [describe(other, room)] : []);
   // Only a fake cluster gives a CallError a cause. Tests must see the same copy as a real cluster makes.
   const hasCause = error.cause !== undefined && !(error instanceof CallError);
+  const names = ['code', 'status', ...Object.keys(error)].filter(
+    (member) => !['name', 'message', 'stack', 'cause'].includes(member) && !(errors && member === 'errors'),
+  );
   return {
-    base: isFinalOfSdk ? 'NonRetryableError' : known,
+    base: known === 'Error' && describeFailure(error).isFinal ? 'NonRetryableError' : known,
     type,
     name,
     message,
-    members: Object.fromEntries(members),
-    cause: hasCause ? nest(error.cause, 'cause')[0] : undefined,
-    errors:
-      error instanceof AggregateError ? [...error.errors].flatMap((one, i) => nest(one, `errors.${i}`)) : undefined,
+    ...describeMembers(error, names, keepsObjects, room),
+    cause: hasCause ? nest(error.cause)[0] : undefined,
+    errors: errors?.flatMap(nest),
   };
 }
 
-/** summarize describes a value that can't be stored. It shows no members, because a response or request has API keys. */
-function summarize(value: unknown): string {
-  if (typeof value !== 'object' || value === null) return messageOf(value).slice(0, maxReasonLength);
-  return `an instance of ${String(value.constructor?.name).slice(0, maxNameLength)}, which can't be stored`;
+/** describeValue describes a thrown value that is no error, and can't be stored. A response or a request has API keys. */
+function describeValue(value: unknown, room: Room): Details {
+  const isComposite = Object(value) === value;
+  const type = isComposite ? String(Object(value).constructor?.name).slice(0, maxNameLength) : typeof value;
+  const shown = isComposite ? `an instance of ${type}` : String(value).slice(0, maxNameLength);
+  return {
+    base: 'Error',
+    type,
+    name: 'StepError',
+    message: `${shown} was thrown, which can't be stored`,
+    ...describeMembers(Object(value), ['code', 'status'], false, room),
+    cause: undefined,
+    errors: undefined,
+  };
 }
 
-/** hiddenMembersOf names the own data of an error that Object.keys omits. Node.js marks its errors with hidden symbols. */
-function hiddenMembersOf(error: Error): string[] {
-  return Reflect.ownKeys(error).flatMap((member) => {
-    const { enumerable, value } = Object.getOwnPropertyDescriptor(error, member) ?? {};
-    const isHidden = typeof member === 'symbol' ? enumerable : !enumerable && typeof value !== 'function';
-    return isHidden ? [String(member)] : [];
-  });
+/** describeMembers encodes the members with these names as far as it can, and names all others. */
+function describeMembers(error: object, names: readonly string[], keepsObjects: boolean, room: Room) {
+  const members = new Map<string, string>();
+  const lacks = new Set([...Object.getOwnPropertyNames(error), ...gettersOf(error)]);
+  for (const name of new Set(names)) {
+    try {
+      const value = Reflect.get(error, name);
+      const json = keepsObjects || Object(value) !== value ? encode(name, value, room) : undefined;
+      if (json !== undefined) members.set(name, json);
+      if (json !== undefined || value === undefined) lacks.delete(name);
+    } catch {
+      // A getter has thrown.
+    }
+  }
+  const named = [...lacks].filter((name) => !commonMembers.includes(name) && name.length <= maxNameLength);
+  return { members: Object.fromEntries(members), lacks: named.length > 0 ? named.slice(0, maxLacks) : undefined };
+}
+
+/** gettersOf names the getters of an object's classes. A copy has the getters of the classes that can be rebuilt. */
+function gettersOf(value: object): string[] {
+  const prototype: object | null = Object.getPrototypeOf(value);
+  if (!prototype || prototype === Object.prototype) return [];
+  if (Object.values(classes).some((type) => type.prototype === prototype)) return [];
+  const own = Object.entries(Object.getOwnPropertyDescriptors(prototype)).filter(([, { get }]) => get);
+  return [...own.map(([name]) => name), ...gettersOf(prototype)];
+}
+
+/** encode returns undefined for a value that isn't JSON, is too large, or may have a credential. */
+function encode(name: string, value: unknown, room: Room): string | undefined {
+  try {
+    const json = encodeExactly('error', value);
+    if (name.length + json.length > room.length || mayHaveCredential(name, value)) return undefined;
+    room.length -= name.length + json.length;
+    return json;
+  } catch {
+    return undefined;
+  }
+}
+
+function mayHaveCredential(name: string, value: unknown): boolean {
+  if (typeof value === 'string') return credentialName.test(name) || addressWithCredential.test(value);
+  if (typeof value !== 'object' || value === null) return false;
+  return credentialName.test(name) || Object.entries(value).some(([inner, item]) => mayHaveCredential(inner, item));
 }
 
 /** decodeChildCounts returns the counts after the execution that has stored an error, or undefined if it has none. */
@@ -203,17 +235,31 @@ export function decodeError(step: Pick<MethodStep, 'value' | 'error'>): unknown 
 
 function rebuild(details: Details): unknown {
   if ('thrown' in details) return decodeExactly('error', details.thrown);
-  const { base, type, name, message, members, cause, errors } = details;
+  const { base, type, name, message, members, lacks = [], cause, errors } = details;
   const error = base === 'DOMException' ? new DOMException(message, name) : new Error(message);
   const define = (member: string, value: unknown, enumerable: boolean) =>
     Object.defineProperty(error, member, { value, enumerable, writable: true, configurable: true });
   const Base = (classes[base] ?? Error) as ErrorConstructor;
-  // The reason of a failed call begins with the name of the class, so a stand-in for the user's class has that name.
-  const Type = type === Base.name ? Base : Object.defineProperty(class extends Base {}, 'name', { value: type });
-  Object.setPrototypeOf(error, Type.prototype);
-  if (error.name !== name) define('name', name, true);
+  const isForeign = Base === Error && type !== 'Error';
+  // The reason of a failed call begins with the name of the class, so a stand-in for a subclass has that name.
+  const standIn = () => Object.defineProperty(class extends Base {}, 'name', { value: type });
+  Object.setPrototypeOf(error, (isForeign ? StepError : type === Base.name ? Base : standIn()).prototype);
+  const shownName = isForeign && name === 'Error' ? type : name;
+  if (error.name !== shownName) define('name', shownName, true);
+  if (isForeign) define('type', type, true);
   for (const [member, json] of Object.entries(members)) define(member, decodeExactly('error', json), true);
   if (cause) define('cause', rebuild(cause), false);
   if (errors) define('errors', errors.map(rebuild), false);
+  for (const member of lacks.filter((one) => !(one in error))) {
+    // Otherwise, a handler such as `error.response?.status === 402` would take the wrong branch in silence.
+    const get = () => {
+      throw new NonRetryableError(
+        `the copy of the step's error ${shownName} has no member ${member}, because each attempt gets only a copy that ` +
+          "can be stored. Catch the error inside the step's function, and return a value or throw an AppError",
+      );
+    };
+    Object.defineProperty(error, member, { get, set: (value) => define(member, value, true), configurable: true });
+  }
+  copies.add(error);
   return error;
 }

@@ -1,15 +1,27 @@
 import { ownNameOf, prefixInside } from '../base/step-name.js';
-import { within } from '../base/waiting.js';
+import { nextTurn, within } from '../base/waiting.js';
 import { NonRetryableError } from '../errors.js';
 import { type ChildCounts, type Scope, StepScope, type Task } from '../scope.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
 import { keyOf } from './earlier-steps.js';
+import { refuse, throwIfRefused } from './refusals.js';
 import type { StoredCounts } from './step-errors.js';
 import type { Slot } from './step-order.js';
 import { outlivedAdvice, titleOfStep } from './step-values.js';
+import type { YieldedItems } from './yielded-items.js';
 
-/** A method or an outer function that has failed or was cancelled waits this long for its running steps. */
+/** A method or an outer function that has ended waits this long for its running steps. */
 const graceMs = 10_000;
+
+export const emptyEntry = {
+  value: '',
+  error: '',
+  streamed: '',
+  durationUs: 0,
+  order: 0,
+  isKept: false,
+  isAtMostOnce: false,
+};
 
 /** Position is the state of one step in an attempt. Its name is the stored name. */
 export class Position implements StepName {
@@ -19,6 +31,10 @@ export class Position implements StepName {
   isStarted = false;
   /** If the outer function runs again, an inner step gets this outcome again. */
   outcome: MethodStep | undefined;
+  /** The stored errors that stay for good. Each execution of the outer function gets them again, before the outcome. */
+  readonly keptErrors: MethodStep[] = [];
+  /** The error of the latest execution, until it is stored. */
+  latestError: MethodStep | undefined;
   /** The inner steps of all executions of the function, until this step has an outcome. */
   readonly inner = new Map<string, Position>();
 
@@ -68,20 +84,32 @@ export interface Use {
   freed?: Promise<void>;
 }
 
+/** Failure is the failure of the latest use of a name. */
+interface Failure {
+  readonly error: unknown;
+  readonly isAtMostOnce: boolean;
+  readonly items: YieldedItems | undefined;
+}
+
 /** StepFrame counts and tracks the steps that one execution of a method, or of an outer step's function, takes itself. */
 export class StepFrame {
   /** True once the method or function has thrown an error. Running steps go on, but the frame refuses new steps. */
   hasFailed = false;
+  /** True once the method or function has returned. The steps that it has asked for go on, but the frame refuses new steps. */
+  #hasReturned = false;
   readonly scope: Scope;
   /** The execution of the outer step. It is undefined in the frame of a method. */
   readonly outer: StepScope | undefined;
   /** By the stored name, the running steps and the count of the next step. */
   readonly #uses = new Map<string, Use>();
   readonly #counts = new Map<string, number>();
+  readonly #failures = new Map<string, Failure>();
+  /** The kept errors that this execution has got. */
+  readonly #givenErrors = new Set<MethodStep>();
   #onLastUseEnded: (() => void) | undefined;
 
   constructor(
-    place: Scope | StepScope,
+    readonly place: Scope | StepScope,
     private readonly positions = new Map<string, Position>(),
   ) {
     this.outer = place instanceof StepScope ? place : undefined;
@@ -98,7 +126,7 @@ export class StepFrame {
   }
 
   get refusesSteps(): boolean {
-    return this.isOver || this.hasFailed;
+    return this.isOver || this.hasFailed || this.#hasReturned;
   }
 
   /** The stored name of a step that still has something to store, if there is one. */
@@ -111,11 +139,21 @@ export class StepFrame {
     return this.#uses.get(name)?.freed;
   }
 
-  beginUse(name: string): Use {
+  /** positionOf returns the step that the next use of a stored name gets, if the frame has asked for it before. */
+  positionOf(name: string): Position | undefined {
+    return this.positions.get(keyOf({ name, count: this.#counts.get(name) ?? 1 }));
+  }
+
+  beginUse(name: string, isRetry: boolean): Use {
+    throwIfRefused(this.place);
     if (this.refusesSteps) {
+      this.throwIfOuterHasReturned(titleOfStep(name));
       this.warnOfSkipped(name);
-      this.throwIfRefusing();
+      this.throwIfOver();
+      throw this.#outlivedError();
     }
+    const failure = this.#failures.get(name);
+    if (failure && (failure.isAtMostOnce || !isRetry)) refuse(this.place, describeReuse(name, failure));
     if (this.#uses.has(name)) {
       throw new NonRetryableError(
         `${titleOfStep(name)} is already running; give parallel steps different names, such as the IDs of their items. ` +
@@ -128,7 +166,26 @@ export class StepFrame {
     return use;
   }
 
-  endUse({ position, hasOutcome }: Use): void {
+  /** takeKeptError returns the next kept error of a step that this execution hasn't got. */
+  takeKeptError({ keptErrors }: Position): MethodStep | undefined {
+    const error = keptErrors.find((one) => !this.#givenErrors.has(one));
+    if (error) this.#givenErrors.add(error);
+    return error;
+  }
+
+  /** noteStoredError records a stored error that this execution has got. */
+  noteStoredError(position: Position, error: MethodStep): void {
+    if (!error.isKept) {
+      this.outer?.noteInnerError();
+      return;
+    }
+    position.keptErrors.push(error);
+    this.#givenErrors.add(error);
+  }
+
+  endUse({ position, hasBegun, hasOutcome }: Use, failure: Failure | undefined): void {
+    if (failure) this.#failures.set(position.name, failure);
+    else if (hasBegun) this.#failures.delete(position.name);
     if (hasOutcome) {
       this.#counts.set(position.name, position.count + 1);
       position.inner.clear();
@@ -144,12 +201,50 @@ export class StepFrame {
    */
   waitForRunning(): Promise<unknown> | undefined {
     this.hasFailed = true;
+    return this.#awaitUses();
+  }
+
+  /**
+   * finish must follow the return of the method or function. It waits for the running steps, and throws the error of a yielding
+   * step whose loop was left. It returns undefined if there is nothing to do.
+   */
+  finish(): Promise<void> | undefined {
+    this.#hasReturned = true;
+    if (this.#uses.size === 0 && !this.#findLeftLoop()) return undefined;
+    const wait = async () => {
+      await this.#awaitUses();
+      const outliving = this.unsettled;
+      if (outliving !== undefined && !this.isOver) this.#warnOfOutliving(outliving);
+      if (this.#findLeftLoop()) await nextTurn(); // a loop that nobody awaits can still be taking its last items
+      const failure = this.#findLeftLoop();
+      if (failure) throw failure.error;
+    };
+    return wait();
+  }
+
+  #findLeftLoop(): Failure | undefined {
+    for (const failure of this.#failures.values()) if (failure.items?.isLoopComplete === false) return failure;
+    return undefined;
+  }
+
+  #awaitUses(): Promise<unknown> | undefined {
     if (this.#uses.size === 0) return undefined;
     return within(
       graceMs,
       new Promise<void>((resolve) => {
         this.#onLastUseEnded = resolve;
       }),
+    );
+  }
+
+  /** throwIfOuterHasReturned refuses the work `title` in the frame of a function that has returned, while the method runs. */
+  throwIfOuterHasReturned(title: string): void {
+    const { outer, scope } = this;
+    if (!outer?.hasEnded || outer.hasFailed || scope.hasEnded || this.#signal.aborted) return;
+    refuse(
+      outer,
+      `${title} uses the handle of ${titleOfStep(outer.name)}, whose function has returned, so a later attempt would ` +
+        "skip it. Await this work in that function, or use the method's handle",
     );
   }
 
@@ -160,19 +255,25 @@ export class StepFrame {
 
   throwIfRefusing(): void {
     this.throwIfOver();
+    throwIfRefused(this.place);
     if (this.hasFailed) throw this.#outlivedError();
   }
 
   warnOfSkipped(name: string): void {
-    if (this.outer && !this.scope.hasEnded && !this.#signal.aborted) this.warnOfOutlived(name);
-    else warnOfSkippedStep(this.scope, name);
+    if (!this.outer || this.scope.hasEnded || this.#signal.aborted) warnOfSkippedStep(this.scope, name);
+    else
+      this.scope.warnOnce(
+        `skipped ${name}`,
+        `${titleOfStep(name)} doesn't run, because the function of its outer step has ended`,
+      );
   }
 
-  warnOfOutlived(name: string): void {
+  #warnOfOutliving(name: string): void {
+    const owner = this.outer ? 'the function of its outer step' : 'its method';
     this.scope.warnOnce(
       `outlived ${name}`,
-      `${titleOfStep(name)} has outlived the function of its outer step, so its outcome isn't stored; ` +
-        'await the step before that function ends',
+      `${titleOfStep(name)} is still running ${graceMs / 1000} s after ${owner} has returned, so its outcome isn't ` +
+        'stored; await the step',
     );
   }
 
@@ -190,6 +291,13 @@ export class StepFrame {
         'For a step of the method, take call = currentCall() in the method, and use call.step',
     );
   }
+}
+
+function describeReuse(name: string, { isAtMostOnce }: Failure): string {
+  const otherWork = 'For other work, such as the next item of a loop, put its ID into the name';
+  return isAtMostOnce
+    ? `${titleOfStep(name)} has failed, and runs at most once, so its name can't be used again. Check whether it took effect. ${otherWork}`
+    : `${titleOfStep(name)} has failed, and its name is used again. If this is the same work, pass { retry: true }. ${otherWork}`;
 }
 
 export function warnOfSkippedStep(scope: Scope, name: string): void {

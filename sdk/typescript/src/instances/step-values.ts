@@ -6,17 +6,21 @@ import { type Scope, type StepScope, stepStatuses, type Task } from '../scope.js
 import { adviseJsonForm, decodeExactly, encodeExactly } from '../state/json.js';
 import { maxStepStreamedBytes, maxStepValueBytes } from '../state/limits.js';
 import type { MethodStep, StepName } from '../wire/generated.js';
-import { decodeError } from './step-errors.js';
+import { decodeError, type EncodedError } from './step-errors.js';
 
 // The stored form of a step's result, and the value or error that a method gets for a stored step.
 
 /** outlivedAdvice ends the error for a step whose method has ended. */
 export const outlivedAdvice =
   'A queue that calls share can also run a job as an earlier call: take call = currentCall() in the method, and use ' +
-  'call.step in the job';
+  'that handle in the job';
 
 export function titleOfStep(name: string): string {
   return `the step ${showStep(name)}`;
+}
+
+export function titleOfEntry({ name, status }: MethodStep): string {
+  return status === stepStatuses.callFailed ? `the failure of the call ${name}` : titleOfStep(name);
 }
 
 export function encodeResult(name: string, result: unknown): string {
@@ -60,18 +64,30 @@ export function outcomeOf(stored: MethodStep, scope: Scope): unknown {
     const code = error instanceof StateError ? error.code : undefined;
     throw new StateError(`${problem}. ${adviseToForget(stored, scope)}`, code);
   }
-  const note = `stored error of ${titleOfStep(stored.name)} from an earlier attempt; its function didn't run again`;
-  if (isError(error)) addNote(error, note);
+  if (isError(error)) addNote(error, `stored error of ${titleOfStep(stored.name)}; its function didn't run again`);
   throw error;
 }
 
-/** adviseToForget names the command that removes a step. A worker doesn't know the name of the timer that has made its call. */
-export function adviseToForget({ name, count }: StepName, { definition, key, task }: Scope): string {
-  const { callId, runId } = task as Task;
-  const call = callId ? `--key ${quoteForShell(`${definition.name}/${key}`)} --timer TIMER` : `--run ${runId}`;
+/** copyOfError returns the value that a method gets for an error that a step's function has just thrown. */
+export function copyOfError(name: string, encoded: EncodedError): unknown {
+  const error = decodeError(encoded);
+  if (isError(error)) addNote(error, `copy of the error of ${titleOfStep(name)}; the worker's log has the original`);
+  return error;
+}
+
+export function adviseToForget(step: StepName, scope: Scope): string {
+  return `${commandToForget(step, scope)} removes the step, and its function then runs again`;
+}
+
+/** commandToForget returns the command that removes a step, or the call of another key with a run ID. */
+export function commandToForget(target: StepName | { runId: string }, { definition, key, task }: Scope): string {
+  const { isTimer, runId } = task as Task;
+  // A worker doesn't know the name of the timer that has made its call.
+  const call = isTimer ? `--key ${quoteForShell(`${definition.name}/${key}`)} --timer TIMER` : `--run ${runId}`;
+  if ('runId' in target) return `\`limpet step forget --call ${target.runId} ${call}\``;
+  const { name, count } = target;
   const outer = outerStepsOf(name).map((step) => ` --in ${quoteForShell(step)}`);
-  const command = `limpet step forget ${quoteForShell(ownNameOf(name))}${outer.join('')} ${call}${count > 1 ? ` --count ${count}` : ''}`;
-  return `\`${command}\` removes the step, and its function then runs again`;
+  return `\`limpet step forget ${quoteForShell(ownNameOf(name))}${outer.join('')} ${call}${count > 1 ? ` --count ${count}` : ''}\``;
 }
 
 /** quoteForShell keeps a shell from expanding a name or a key, which can come from a user. */

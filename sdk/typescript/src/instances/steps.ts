@@ -1,19 +1,23 @@
-import { createHash } from 'node:crypto';
-import { outerStepsOf, ownNameOf, prefixInside, showStep } from '../base/step-name.js';
+import { stackOf } from '../base/stack.js';
+import { ownNameOf, showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
-import { codes, messageOf, StateError, StepInterrupted } from '../errors.js';
+import { AppError, codes, isError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
 import { itemsOf } from '../state/json.js';
 import { maxStepErrorBytes, maxSteps, maxStepValueBytes, maxUnusedSteps } from '../state/limits.js';
 import { StepGuard } from '../state/step-guard.js';
 import { dropText, streamEncoded } from '../stateful.js';
-import type { MethodStep, StepName } from '../wire/generated.js';
-import { EarlierSteps, isOrdinaryError, keyOf } from './earlier-steps.js';
-import { KeptErrors } from './kept-errors.js';
-import { decodeChildCounts, encodeError } from './step-errors.js';
-import { StepFrame, type Use } from './step-frame.js';
+import type { ChildKeyInfo, MethodStep, StepName } from '../wire/generated.js';
+import { EarlierSteps, idOfStep, isAtMostOnce, isOrdinaryError } from './earlier-steps.js';
+import { EarlierWork } from './earlier-work.js';
+import { describeFailure, type Failure } from './failure.js';
+import { limitErrorOf, PendingErrors } from './pending-errors.js';
+import { refuse, throwIfRefused } from './refusals.js';
+import { decodeChildCounts, type EncodedError, encodeError, isCopy } from './step-errors.js';
+import { emptyEntry, type Position, StepFrame, type Use } from './step-frame.js';
 import { StepOrder } from './step-order.js';
-import { adviseToForget, encodeResult, encodeStreamed, outcomeOf, titleOfStep } from './step-values.js';
+import { adviseToForget, copyOfError, encodeResult, encodeStreamed, outcomeOf, titleOfStep } from './step-values.js';
+import { StoredAnswers, withNote } from './stored-answers.js';
 import type { YieldedItems } from './yielded-items.js';
 
 /** A function starts only if the cluster has confirmed the attempt in answer to a request that is at most this old. */
@@ -21,33 +25,42 @@ const confirmedMs = 500;
 /** optionalMs limits the requests that a call can do without: a late result, and the report of unused steps. */
 const optionalMs = 5000;
 const maxNamesInWarning = 10;
+/** An attempt logs the originals of this many errors. */
+const maxLoggedErrors = 20;
+const maxLoggedLength = 64 << 10;
+const tooManyItems = 'the items that the step has yielded before it are too large';
 /** The request that stores a step needs at most this much for its IDs, its numbers and the text of an error. */
 const [envelopeBytes, maxReasonBytes] = [1 << 10, 12 << 10];
 
 const stepsOfScopes = new WeakMap<Scope, Steps>();
-const stepsOfReturnedMethods = new WeakMap<Task, Steps>();
+const stepsOfTasks = new WeakMap<Task, Steps>();
 
-/** stepsOf returns the steps of a method's scope, or undefined if the method has taken no step. */
-export function stepsOf(scope: Scope): Pick<Steps, 'waitForRunning' | 'storeErrors'> | undefined {
+/** stepsOf returns the steps of a method's scope, or undefined if the method has taken no step, and called no key. */
+export function stepsOf(scope: Scope): Pick<Steps, 'waitForRunning'> | undefined {
   return stepsOfScopes.get(scope);
 }
 
-/** noteReturn records that a method has returned. It warns if one of its steps is still running. */
-export function noteReturn(scope: Scope, task: Task): void {
-  const steps = task.hasSteps ? Steps.of(scope) : stepsOfScopes.get(scope);
-  steps?.warnIfRunning();
-  if (steps && task.hasSteps) stepsOfReturnedMethods.set(task, steps);
+/** finishSteps must follow the return of a method. If it throws or rejects, the attempt must fail with that error. */
+export function finishSteps(scope: Scope, task: Task): Promise<void> | undefined {
+  return (task.hasSteps ? Steps.of(scope) : stepsOfScopes.get(scope))?.finish();
 }
 
 /** reportUnusedSteps must precede the completion of a call. It does nothing if the method hasn't run, and never rejects. */
 export async function reportUnusedSteps(task: Task): Promise<void> {
-  await stepsOfReturnedMethods.get(task)?.reportUnused();
+  await stepsOfTasks.get(task)?.reportUnused();
+}
+
+/** explainFailure is like describeFailure. If the attempt has got stored answers, it also says so, and logs that. */
+export function explainFailure(task: Task, error: unknown): Failure {
+  return stepsOfTasks.get(task)?.explain(error) ?? describeFailure(error);
 }
 
 /** StepBody describes the work of a step. */
 export interface StepBody {
-  readonly fn: () => unknown;
+  readonly fn: (running: StepScope) => unknown;
   readonly atMostOnce: boolean;
+  readonly retry: boolean;
+  readonly independent: boolean;
   /** Only a yielding step has items. They take the place of the function's result. */
   readonly items?: YieldedItems | undefined;
 }
@@ -56,7 +69,7 @@ export interface StepBody {
 interface Execution {
   readonly use: Use;
   readonly running: StepScope;
-  readonly items: YieldedItems | undefined;
+  readonly body: StepBody;
   readonly ending: Ending;
   /** The entry to store, without its status and its content. */
   readonly ended: Omit<MethodStep, 'status'>;
@@ -65,14 +78,16 @@ interface Execution {
 type Ending = { value: unknown } | { error: unknown };
 
 /**
- * Steps executes the steps of one attempt. It exists only from the attempt's first step on, which loads all stored steps.
+ * Steps executes the steps of one attempt. It exists from the attempt's first step or call on. The first step loads all
+ * stored steps.
  *
  *     stored entry           the attempt
- *     none                   runs the function, and stores DONE, or UNSTORABLE if the result can't be stored. KeptErrors
+ *     none                   runs the function, and stores DONE, or UNSTORABLE if the result can't be stored. PendingErrors
  *                            gets an error. With atMostOnce, it stores STARTED before, and FAILED for an error.
  *     STARTED                throws StepInterrupted
  *     DONE or FAILED         streams the stored chunks, and returns the value or throws the error
- *     RAISED or UNSTORABLE   throws the error once; the step keeps its count and its ID
+ *     RAISED or UNSTORABLE   throws the error once, or if it is kept, once in each execution of the outer function. The
+ *                            step keeps its count and its ID.
  *
  * StepOrder decides when the method gets each result. The method, and each execution of a step's function, has a StepFrame
  * that counts its steps. Apart from its frame and its longer name, an inner step is like any other.
@@ -85,16 +100,18 @@ export class Steps {
   readonly #store: StepStore;
   readonly #methodFrame: StepFrame;
   readonly #innerFrames = new WeakMap<StepScope, StepFrame>();
-  /** By the stored name, the highest count that the attempt has asked for. */
-  readonly #requested = new Map<string, number>();
-  /** The results of prefixInside for the steps that the store has answered. Their inner steps aren't missed. */
-  readonly #answered = new Set<string>();
+  readonly #earlierWork: EarlierWork;
+  readonly #answers: StoredAnswers;
   readonly #running = new Set<StepScope>();
   readonly #order = new StepOrder(() => this.#earlier.hasUntaken);
-  readonly #kept: KeptErrors;
+  readonly #pending: PendingErrors;
   #earlier = new EarlierSteps([]);
   #loading: Promise<void> | undefined;
-  #isLoaded = false;
+  /** The calls of earlier attempts by their child keys, and the IDs of their runs. */
+  readonly #earlierCalls = new Map<string, ChildKeyInfo>();
+  readonly #earlierRuns = new Set<string>();
+  #loadingCalls: Promise<void> | undefined;
+  #loggedErrors = 0;
   #lastOrder = 0;
   /** The steps that are stored or running. */
   #size = 0;
@@ -115,11 +132,10 @@ export class Steps {
     this.task = scope.task as Task;
     this.#store = this.task.steps as StepStore;
     this.#methodFrame = new StepFrame(scope);
-    this.#kept = new KeptErrors(
-      scope,
-      (error) => this.#putError(error),
-      () => this.#methodFrame.isOver,
-    );
+    this.#earlierWork = new EarlierWork(scope);
+    this.#answers = new StoredAnswers(scope);
+    this.#pending = new PendingErrors(scope, (error) => this.#putError(error));
+    stepsOfTasks.set(this.task, this);
     const { onEnd } = scope;
     scope.onEnd = () => {
       onEnd();
@@ -134,31 +150,43 @@ export class Steps {
   /** take returns the result of a step. `name` is the stored name. */
   async take(frame: StepFrame, name: string, body: StepBody): Promise<unknown> {
     for (let freed = frame.whenFreed(name); freed; freed = frame.whenFreed(name)) await freed;
-    const use = frame.beginUse(name);
+    const use = frame.beginUse(name, body.retry);
     const { position } = use;
     this.#uses++;
     if (body.atMostOnce) for (const place of [this.scope, ...(frame.outer?.chain ?? [])]) place.atMostOnceSteps++;
-    this.#requested.set(name, Math.max(position.count, this.#requested.get(name) ?? 0));
+    this.#earlierWork.noteStep(position);
     let ending: Ending;
     let stored: MethodStep | undefined;
     try {
       await this.#loadOnce();
       frame.throwIfOver();
-      stored = position.outcome ?? this.#earlier.take(position);
+      throwIfRefused(frame.place);
+      stored = frame.takeKeptError(position) ?? position.outcome ?? this.#takeEarlier(use);
       if (stored) use.slot = this.#order.reserve(stored.order);
       ending = { value: await (stored ? this.#replay(use, stored, body) : this.#run(use, body)) };
     } catch (error) {
       ending = { error };
     }
-    if (!use.hasBegun && frame.refusesSteps) frame.warnOfSkipped(name);
+    if (!use.hasBegun && (frame.isOver || frame.hasFailed)) frame.warnOfSkipped(name);
     use.isSettled = true;
+    const isOnce = body.atMostOnce || position.isStarted || (!!stored && isAtMostOnce(stored));
+    const hasResult = use.hasOutcome && position.outcome?.status === stepStatuses.done;
+    const failure =
+      'error' in ending && use.hasBegun && !hasResult
+        ? { error: ending.error, isAtMostOnce: isOnce, items: body.items }
+        : undefined;
+    const endUse = () => {
+      this.#uses--;
+      frame.endUse(use, failure);
+    };
+    if (!('error' in ending)) this.#answers.noteResult(position);
     if (use.slot) {
       const turn = use.slot.awaitTurn(use.hasOutcome && !stored, this.#uses === 1);
-      use.freed = turn.then(() => this.#endUse(use));
+      use.freed = turn.then(endUse);
       await use.freed;
       frame.throwIfOver();
     } else {
-      this.#endUse(use);
+      endUse();
     }
     if ('error' in ending) throw ending.error;
     return ending.value;
@@ -171,11 +199,47 @@ export class Steps {
   }
 
   /**
-   * storeErrors must precede each call of another key. `caller` is the step whose function makes the call. Its errors and
-   * the errors of its outer steps stay kept. See `KeptErrors.store`.
+   * admitCall must precede each call of another key. `caller` is the step whose function makes the call. The result is undefined
+   * if the call can start at once. It rejects if the call must not start.
    */
-  storeErrors(caller: StepScope | undefined): Promise<void> | undefined {
-    return this.#kept.store((failed) => !isRetriedBy(caller, failed));
+  admitCall(
+    caller: StepScope | undefined,
+    childKey: string,
+    title: string,
+    isAtMostOnce: () => Promise<boolean>,
+  ): Promise<void> | undefined {
+    const { scope, task } = this;
+    const storing = scope.refusal ? undefined : this.#pending.storeBefore(caller);
+    if (!storing && !scope.refusal && !task.hasSteps && !task.hasChildren) return undefined;
+    if (task.hasChildren) this.#earlierWork.noteCall(childKey);
+    const admit = async () => {
+      await Promise.all([storing, task.hasSteps && this.#loadOnce(), this.#loadCallsOnce()]);
+      throwIfRefused(caller ?? scope);
+      const isNew = this.#earlierCalls.get(childKey)?.isContinued !== false;
+      if (isNew && this.#earlierWork.hasUnasked && (await isAtMostOnce())) {
+        const problem = await this.#earlierWork.awaitAsking(`the call ${title}`);
+        if (problem) refuse(caller ?? scope, problem);
+      }
+      throwIfRefused(caller ?? scope);
+    };
+    return admit();
+  }
+
+  noteOutcomeOfCall(runId: string, title: string): void {
+    if (this.#earlierRuns.has(runId)) this.#answers.noteCall(runId, title);
+  }
+
+  /** noteFailedCall records that a step, or else the method, has got the failure of a call. */
+  noteFailedCall(receiver: StepScope | undefined, runId: string, description: string): void {
+    this.#pending.addFailedCall(receiver, runId, description);
+  }
+
+  /** forgetErrors is described at the function of this name. `names` are stored names. */
+  async forgetErrors(frame: StepFrame, names: readonly string[]): Promise<void> {
+    const positions = names.flatMap((name) => frame.positionOf(name) ?? []);
+    if (positions.some(({ keptErrors }) => keptErrors.length > 0)) frame.outer?.noteInnerError();
+    for (const position of positions) this.#answers.noteResult(position);
+    await Promise.all(positions.map((position) => this.#pending.forget(position)));
   }
 
   /** waitForRunning must follow a failure or a cancellation of the method. See `StepFrame.waitForRunning`. */
@@ -183,22 +247,32 @@ export class Steps {
     await this.#methodFrame.waitForRunning();
   }
 
-  warnIfRunning(): void {
-    const name = this.#methodFrame.unsettled;
-    if (name === undefined || this.task.signal.aborted) return;
-    this.scope.warnOnce(
-      'running',
-      `the method has returned while its step ${showStep(name)} is running, ` +
-        "so the step's outcome isn't stored; await the step before the method returns",
-    );
+  /** finish is described at finishSteps. */
+  finish(): Promise<void> | undefined {
+    if (this.task.signal.aborted) return this.waitForRunning();
+    const finishing = this.#methodFrame.finish();
+    if (!finishing && !this.task.hasSteps) return void throwIfRefused(this.scope);
+    // The answer can be a refusal, which also applies to a method that has taken no step.
+    const loading = this.task.hasSteps && this.#loadOnce();
+    return Promise.all([finishing, loading]).then(() => throwIfRefused(this.scope));
+  }
+
+  explain(error: unknown): Failure {
+    const failure = describeFailure(error);
+    const note = this.scope.refusal ? '' : this.#answers.describe();
+    if (!note) return failure;
+    this.task.log?.('WARN', note.trimStart());
+    if (this.task.isTimer || !(error instanceof AppError))
+      return { ...failure, reason: withNote(failure.reason, note) };
+    this.scope.warnLocally(note.trimStart()); // the message of an AppError belongs to the program
+    return failure;
   }
 
   /** reportUnused names the stored steps that the method has left out, which may have run again under another name. */
   async reportUnused(): Promise<void> {
     if (this.task.signal.aborted) return;
     const report = async () => {
-      if (!this.#isLoaded) await this.#load((page) => this.#store.load(page));
-      const unused = this.#earlier.findUnused((step) => this.#wasUsed(step));
+      const unused = this.#earlier.findUnused((step) => this.#earlierWork.wasAsked(step));
       if (unused.length === 0) return;
       const names = unused
         .slice(0, maxNamesInWarning)
@@ -213,64 +287,80 @@ export class Steps {
     await within(optionalMs, report()).catch(() => {});
   }
 
-  #wasUsed({ name, count }: StepName): boolean {
-    if (count <= (this.#requested.get(name) ?? 0)) return true;
-    let prefix = '';
-    return outerStepsOf(name).some((outer) => {
-      prefix += `${outer}\0`;
-      return this.#answered.has(prefix);
-    });
-  }
-
-  #endUse(use: Use): void {
-    this.#uses--;
-    use.frame.endUse(use);
-  }
-
   #loadOnce(): Promise<void> {
-    this.#loading ??= this.#load((page) => this.#ask(() => this.#store.load(page)));
+    this.#loading ??= this.#load().catch((error: unknown) => {
+      this.#loading = undefined;
+      throw error;
+    });
     return this.#loading;
   }
 
-  async #load(loadPage: StepStore['load']): Promise<void> {
-    try {
-      const steps: MethodStep[] = [];
-      let after = 0;
-      do {
-        const page = await loadPage({ after });
-        steps.push(...page.steps);
-        after = page.next;
-      } while (after !== 0);
-      this.#earlier = new EarlierSteps(steps);
-      this.#isLoaded = true;
-      this.#lastOrder = this.#earlier.lastOrder;
-      this.#size = this.#earlier.size;
-    } catch (error) {
-      this.#loading = undefined;
+  async #load(): Promise<void> {
+    const steps: MethodStep[] = [];
+    let after = 0;
+    do {
+      const page = await this.#ask(() => this.#store.load({ after }));
+      if (page.refusal) this.scope.refusal ??= { error: new StateError(page.refusal, codes.stepRefused) };
+      steps.push(...page.steps);
+      after = page.next;
+    } while (after !== 0);
+    this.#earlier = new EarlierSteps(steps);
+    this.#earlierWork.setSteps(steps);
+    this.#lastOrder = this.#earlier.lastOrder;
+    this.#size = this.#earlier.size;
+  }
+
+  #loadCallsOnce(): Promise<void> | undefined {
+    if (!this.task.hasChildren) return undefined;
+    this.#loadingCalls ??= this.#loadCalls().catch((error: unknown) => {
+      this.#loadingCalls = undefined;
       throw error;
-    }
+    });
+    return this.#loadingCalls;
+  }
+
+  async #loadCalls(): Promise<void> {
+    let after = '';
+    do {
+      const page = await this.#ask(() => this.#store.loadChildren(after));
+      for (const child of page.children) {
+        this.#earlierCalls.set(child.key, child);
+        this.#earlierRuns.add(child.runId);
+      }
+      after = page.next;
+    } while (after);
+    this.#earlierWork.setCalls([...this.#earlierCalls.values()]);
+  }
+
+  /** takeEarlier returns the next entry of an earlier attempt. After an error, the step continues as that attempt has. */
+  #takeEarlier({ frame, position }: Use): MethodStep | undefined {
+    const stored = this.#earlier.take(position);
+    if (!stored || !isOrdinaryError(stored)) return stored;
+    const counts = decodeChildCounts(stored);
+    if (counts) position.restoreCounts(counts);
+    this.#earlier.discardInnerErrors(stored);
+    frame.noteStoredError(position, stored);
+    return stored;
   }
 
   async #replay(use: Use, stored: MethodStep, { items }: StepBody): Promise<unknown> {
     const { position, frame } = use;
     use.hasBegun = true;
     use.isSettled = true;
-    this.#answered.add(prefixInside(position));
+    this.#earlierWork.noteAnswer(position);
     if (stored.status === stepStatuses.started) {
       position.isStarted = true;
       throw this.#interruptionOf(position);
     }
-    if (isOrdinaryError(stored)) {
-      const counts = decodeChildCounts(stored);
-      if (counts) position.restoreCounts(counts);
-      this.#earlier.discardInnerErrors(stored);
-      frame.outer?.noteInnerError();
-    } else {
+    if (!isOrdinaryError(stored)) {
       await this.#streamAgain(stored, frame.outer);
       use.hasOutcome = true;
       position.outcome = stored;
     }
     if (stored.status !== stepStatuses.done) items?.restore(stored);
+    if (stored.status !== stepStatuses.done && stored.status !== stepStatuses.unstorable) {
+      this.#answers.noteError(stored, isAtMostOnce(stored));
+    }
     const value = outcomeOf(stored, this.scope);
     if (items && !Array.isArray(value)) {
       const problem = `the stored result of ${titleOfStep(stored.name)} is no array, so it can't be yielded`;
@@ -293,18 +383,26 @@ export class Steps {
     const { position, frame } = use;
     const { name, count } = position;
     const { atMostOnce, items } = body;
-    if (position.isStarted) throw this.#interruptionOf(position);
-    const storing = this.#kept.store((failed) =>
-      failed.name === name ? failed.hasInnerErrors : !isRetriedBy(frame.outer, failed),
-    );
+    if (position.isStarted) {
+      use.hasBegun = true;
+      throw this.#interruptionOf(position);
+    }
+    frame.throwIfRefusing();
+    const storing = this.#pending.storeBefore(frame.outer, name);
     if (storing) await storing;
+    if (atMostOnce && (this.task.hasChildren || this.#earlierWork.hasUnasked)) {
+      await this.#loadCallsOnce();
+      const problem = await this.#earlierWork.awaitAsking(titleOfStep(name));
+      frame.throwIfRefusing();
+      if (problem) refuse(frame.place, problem);
+    }
     if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
     frame.throwIfRefusing(); // it can have failed while this step was waiting for a node
     if (this.#size >= maxSteps) {
       const message = `${titleOfStep(name)} would exceed the limit of ${maxSteps} steps in a call`;
       throw new StateError(`${message}; continue in another call, for example with a timer`, codes.stateLimit);
     }
-    const empty = { name, count, value: '', error: '', streamed: '', durationUs: 0, order: 0, isKept: false, isAtMostOnce: false };
+    const empty = { ...emptyEntry, name, count };
     this.#size++;
     try {
       if (atMostOnce) {
@@ -316,14 +414,23 @@ export class Steps {
       frame.throwIfOver();
       use.hasBegun = true;
       const guard = this.scope.state && new StepGuard(this.scope.state);
-      const running = new StepScope(this.scope, frame.outer, position, this.#idOf(position), position.counts, guard);
+      const running = new StepScope(
+        this.scope,
+        frame.outer,
+        position,
+        idOfStep(this.task, position),
+        position.counts,
+        guard,
+      );
       running.hasInnerSteps = position.inner.size > 0;
       const began = performance.now();
-      const fn = items ? () => items.collect(body.fn(), () => frame.throwIfOver()) : body.fn;
-      const ending = await this.#execute(running, new StepFrame(running, position.inner), fn);
+      const fn = items ? () => items.collect(body.fn(running), () => frame.throwIfOver()) : () => body.fn(running);
+      const ending = await this.#execute(running, position, fn);
+      if (running.wasRefused || ('error' in ending && ending.error === this.scope.refusal?.error))
+        throwIfRefused(frame.place);
       const ended = { ...empty, durationUs: Math.round((performance.now() - began) * 1000), order: ++this.#lastOrder };
       use.slot = this.#order.reserve(ended.order);
-      const execution = { use, running, items, ending, ended };
+      const execution = { use, running, body, ending, ended };
       return await (atMostOnce ? this.#storeOutcome(execution) : this.#storeOrKeep(execution));
     } finally {
       if (!position.isStarted && !use.hasOutcome) this.#size--;
@@ -331,53 +438,55 @@ export class Steps {
   }
 
   /** execute runs a function, and ends the frame of its inner steps as a method ends its own. */
-  async #execute(running: StepScope, inner: StepFrame, fn: () => unknown): Promise<Ending> {
+  async #execute(running: StepScope, position: Position, fn: () => unknown): Promise<Ending> {
     const { guard } = running;
+    const inner = new StepFrame(running, position.inner);
     this.#running.add(running);
     this.#innerFrames.set(running, inner);
     let ending: Ending;
     try {
-      ending = { value: await running.run(guard ? () => guard.call(fn) : fn) };
+      ending = { value: await running.run(() => startFunction(running, guard ? () => guard.call(fn) : fn)) };
       if (running.afterReturn) await running.afterReturn();
+      const finishing = this.task.signal.aborted ? inner.waitForRunning() : inner.finish();
+      if (finishing) await finishing;
     } catch (error) {
       running.hasFailed = true;
       ending = { error };
+      const waiting = inner.waitForRunning();
+      if (waiting) await waiting;
     }
-    const waiting = (running.hasFailed || this.task.signal.aborted) && inner.waitForRunning();
-    if (waiting) await waiting;
-    const outliving = inner.unsettled;
-    if (outliving !== undefined && !inner.isOver) inner.warnOfOutlived(outliving);
     this.#running.delete(running);
     running.end();
-    this.#kept.dropInside(running.innerPrefix);
+    if (position.inner.size > 0) {
+      const storing = !running.hasFailed && !running.wasRefused && this.#pending.storeCallers(position);
+      this.#pending.dropInside(running.innerPrefix);
+      if (storing) await storing;
+    }
     return ending;
   }
 
   /** storeOrKeep ends the execution of an ordinary step. */
   async #storeOrKeep(execution: Execution): Promise<unknown> {
-    const { use, running, items, ending, ended } = execution;
+    const { use, running, body, ending, ended } = execution;
     if ('error' in ending) {
       use.frame.throwIfOver();
-      const error = findStateChange(running, ending) ?? ending.error;
-      const encoded = encodeError(error, use.position.encodeCounts());
-      const { lacks, ...fields } = items?.addTo(encoded, maxStepErrorBytes) ?? encoded;
-      this.#kept.keep(running, { ...ended, ...fields, status: stepStatuses.raised }, lacks);
-      throw error;
+      this.#logOriginal(running, ending.error);
+      const encoded = encodeError(findStateChange(running, ending) ?? ending.error, use.position.encodeCounts());
+      const complete = body.items ? body.items.addTo(encoded, maxStepErrorBytes) : encoded;
+      const entry = { ...ended, ...(complete ?? encoded), status: stepStatuses.raised, isKept: !body.independent };
+      this.#pending.add(use, running, entry, complete ? undefined : tooManyItems);
+      throw copyOfError(running.name, encoded);
     }
     try {
       return await this.#storeOutcome(execution);
     } catch (error) {
       if (use.hasOutcome || !(error instanceof StateError)) throw error;
-      const { lacks: _, ...fields } = encodeError(error, use.position.encodeCounts());
+      const encoded = encodeError(error, use.position.encodeCounts());
       running.outer?.noteInnerError();
-      await this.#putError({ ...ended, ...fields, status: stepStatuses.unstorable }).catch((problem: unknown) => {
+      await this.#putError({ ...ended, ...encoded, status: stepStatuses.unstorable }).catch((problem: unknown) => {
         if (use.frame.isOver) throw error;
-        this.scope.warnOnce(
-          `unstorable ${running.name}`,
-          `the function of ${titleOfStep(running.name)} has returned, but neither its result nor the error about it is ` +
-            `stored, so a later attempt runs it again: ${messageOf(problem)}`,
-        );
-        throw error;
+        this.scope.refusal ??= { error: problem instanceof StateError ? limitErrorOf(problem.message) : problem };
+        throwIfRefused(use.frame.place);
       });
       const problem = `${error.message}. The function has returned, so later attempts get this error`;
       throw new StateError(`${problem}. ${adviseToForget(ended, this.scope)}`, error.code);
@@ -385,16 +494,17 @@ export class Steps {
   }
 
   /** storeOutcome stores DONE or FAILED, and returns the value for the method. It throws a StateError if it can't. */
-  async #storeOutcome({ use, running, items, ending, ended }: Execution): Promise<unknown> {
+  async #storeOutcome({ use, running, body: { items }, ending, ended }: Execution): Promise<unknown> {
     const { frame, position } = use;
     const { name } = position;
     if ('error' in ending || frame.hasEnded) frame.throwIfOver();
+    if ('error' in ending) this.#logOriginal(running, ending.error);
     const changed = findStateChange(running, ending);
     if (changed) throw changed;
     const room = this.#store.maxRequestBytes - envelopeBytes - Buffer.byteLength(name);
     const content =
       'error' in ending
-        ? { status: stepStatuses.failed, ...this.#encodeFailure(name, ending.error, items, room - maxReasonBytes) }
+        ? { status: stepStatuses.failed, ...encodeFailure(use, ending.error, items, room - maxReasonBytes) }
         : { status: stepStatuses.done, value: items?.encode() ?? encodeResult(name, ending.value), error: '' };
     const streamed = encodeStreamed(
       running,
@@ -409,8 +519,8 @@ export class Steps {
     });
     use.hasOutcome = true;
     position.outcome = { ...earlier, order: ended.order };
-    this.#kept.drop(name);
-    if ('error' in ending && earlier.value === outcome.value) throw ending.error;
+    this.#pending.drop(running);
+    if ('error' in ending && earlier.value === outcome.value) throw copyOfError(name, outcome);
     if (!items) return outcomeOf(earlier, this.scope);
     if (earlier.value === outcome.value) return undefined;
     throw new Error(
@@ -419,23 +529,11 @@ export class Steps {
     );
   }
 
-  /** encodeFailure encodes the error of a step with atMostOnce. It warns now, because only later attempts get the copy. */
-  #encodeFailure(
-    name: string,
-    error: unknown,
-    items: YieldedItems | undefined,
-    room: number,
-  ): Pick<MethodStep, 'value' | 'error'> {
-    const encoded = encodeError(error);
-    const { lacks, ...fields } = items?.addTo(encoded, Math.min(room, maxStepValueBytes)) ?? encoded;
-    if (lacks.length > 0) {
-      this.scope.warnOnce(
-        `inexact ${name}`,
-        `later attempts get a copy of the error of ${titleOfStep(name)}, which will lack ${lacks.join(', ')}. ` +
-          'Catch the error inside the function, and return a value',
-      );
-    }
-    return fields;
+  /** logOriginal shows no members of the error, and nothing in the call's log, because a member can have an API key. */
+  #logOriginal({ name }: StepScope, error: unknown): void {
+    if (isCopy(error) || ++this.#loggedErrors > maxLoggedErrors) return;
+    const last = this.#loggedErrors === maxLoggedErrors ? '\nThe further errors of this attempt are not logged' : '';
+    this.scope.warnLocally(`${titleOfStep(name)} has thrown an error: ${describeOriginal(error)}${last}`);
   }
 
   async #putError(error: MethodStep): Promise<void> {
@@ -463,22 +561,50 @@ export class Steps {
   }
 
   #interruptionOf(step: StepName): StepInterrupted {
-    return new StepInterrupted(ownNameOf(step.name), this.#idOf(step), showStep(step.name));
-  }
-
-  /** idOf returns a UUID of version 5 in the namespace of the call's ID. All libraries and releases must agree on it. */
-  #idOf(identity: StepName): string {
-    const namespace = Buffer.from((this.task.callId ?? this.task.runId).replaceAll('-', ''), 'hex');
-    const hash = createHash('sha1').update(namespace).update(keyOf(identity)).digest();
-    hash[6] = (hash.readUInt8(6) & 0x0f) | 0x50;
-    hash[8] = (hash.readUInt8(8) & 0x3f) | 0x80;
-    return hash.toString('hex', 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
+    return new StepInterrupted(ownNameOf(step.name), idOfStep(this.task, step), showStep(step.name));
   }
 }
 
-/** isRetriedBy reports whether the work of `running` is part of a retry of `failed`. A retry doesn't go on from the error. */
-function isRetriedBy(running: StepScope | undefined, failed: StepScope): boolean {
-  return !!running?.chain.some(({ name }) => name === failed.name);
+let startingStep: StepScope | undefined;
+
+/**
+ * stepOnStack returns the step whose function has called the calling code, without an await in between. Unlike the
+ * asynchronous context, that is certain: a queue can also run the method's own jobs in the context of a step.
+ */
+export function stepOnStack(): StepScope | undefined {
+  return startingStep;
+}
+
+function startFunction(running: StepScope, fn: () => unknown): unknown {
+  startingStep = running;
+  try {
+    return fn();
+  } finally {
+    startingStep = undefined;
+  }
+}
+
+/** encodeFailure encodes the error of a step with atMostOnce, which has `room` bytes. */
+function encodeFailure(
+  { frame, position }: Use,
+  error: unknown,
+  items: YieldedItems | undefined,
+  room: number,
+): EncodedError {
+  const encoded = encodeError(error, position.encodeCounts());
+  const complete = items ? items.addTo(encoded, Math.min(room, maxStepValueBytes)) : encoded;
+  if (complete) return complete;
+  const { message, code } = limitErrorOf(`can't store the error of ${titleOfStep(position.name)}: ${tooManyItems}`);
+  return refuse(frame.place, message, code);
+}
+
+function describeOriginal(error: unknown): string {
+  try {
+    if (isError(error)) return `${reasonOf(error).slice(0, maxLoggedLength)}\n${stackOf(error)}`.trimEnd();
+  } catch {
+    // A getter has thrown.
+  }
+  return encodeError(error).error;
 }
 
 /** findStateChange returns the error for a function that has changed the state. */
@@ -489,5 +615,5 @@ function findStateChange({ name, guard }: StepScope, ending: Ending): StateError
     `${changed} has changed during ${titleOfStep(name)}, so its result isn't stored: a later attempt would skip ` +
       'the change. Return the value from the step, and change the state in the method afterwards',
   );
-  return 'error' in ending ? Object.assign(error, { cause: ending.error }) : error;
+  return 'error' in ending ? Object.assign(error, { cause: copyOfError(name, encodeError(ending.error)) }) : error;
 }

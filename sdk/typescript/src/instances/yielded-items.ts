@@ -11,6 +11,8 @@ import { titleOfStep } from './step-values.js';
 export class YieldedItems {
   /** Is called after each item of the running function. */
   onItem = () => {};
+  /** True once the loop has taken all items, so that it gets the step's error. */
+  isLoopComplete = false;
   #json: string[] = [];
   /** The size of an array with all items. */
   #bytes = 1;
@@ -56,12 +58,11 @@ export class YieldedItems {
     return `[${this.#json}]`;
   }
 
-  /** addTo puts the items into the value of the function's error, unless that would then have more than maxBytes. */
-  addTo(error: EncodedError, maxBytes: number): EncodedError {
+  /** addTo puts the items into the value of the function's error. It returns undefined if that would exceed maxBytes. */
+  addTo(error: EncodedError, maxBytes: number): EncodedError | undefined {
     if (this.length === 0) return error;
     const value = `${error.value.slice(0, -1)},"items":[${this.#json}]}`;
-    if (Buffer.byteLength(value) <= maxBytes) return { ...error, value };
-    return { ...error, lacks: [...error.lacks, 'the items before it, which are too large'] };
+    return Buffer.byteLength(value) <= maxBytes ? { ...error, value } : undefined;
   }
 
   /** restore takes the items from a stored outcome or error. */

@@ -6,15 +6,16 @@ import type { Call, InstanceInfo, Request } from '../caller.js';
 import { decodeChunk } from '../definition.js';
 import { CallError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
-import { currentScope, type Scope } from '../scope.js';
+import { currentScope, type Scope, type Task } from '../scope.js';
 
 /** The default of a node's setting max-message. */
 export const maxMessage = 4 << 20;
 
-/** FakeRequest is a call that can have the user of a ticket, or the ID of a timer. */
+/** FakeRequest is a call that can have the user of a ticket, or the ID of a timer or of the failed call that it continues. */
 export interface FakeRequest extends Request {
   readonly user?: string;
   readonly callId?: string;
+  readonly isTimer?: boolean;
 }
 
 /** currentMethod returns the scope of the running method. Hooks and work that has outlived its method are ordinary callers. */
@@ -43,6 +44,8 @@ export class FakeCall implements Call<unknown> {
   timerBeganMs = Number.POSITIVE_INFINITY;
   /** The value of hasAtMostOnceWork when the call has failed. An unfinished call below it may have counted then. */
   #wasSpent = false;
+  /** The latest attempt. */
+  task: Task | undefined;
   /** True during an attempt. */
   isRunning = false;
   readonly #chunks: SentChunk[] = [];
@@ -60,7 +63,7 @@ export class FakeCall implements Call<unknown> {
     this.releasesKey = request.metadata['limpet.release'] === 'true';
   }
 
-  /** The ID that all tries of a timer share, or the ID of the run. */
+  /** The ID that all tries of a timer or of a continued call share, or the ID of the run. */
   get callId(): string {
     return this.request.callId ?? this.runId;
   }

@@ -1,53 +1,103 @@
-import { nextChildKey, sortMembers } from '../caller.js';
-import { currentStep, type Scope } from '../scope.js';
+import { KeyQueue } from '../base/key-queue.js';
+import { type Call, nextChildKey, sortMembers } from '../caller.js';
+import { ChildCall } from '../instances/child-calls.js';
+import { currentStep, type Scope, type StepScope } from '../scope.js';
+import type { ChildKeyInfo } from '../wire/generated.js';
 import type { FakeCall, FakeRequest } from './fake-call.js';
+import type { FakeSteps } from './fake-steps.js';
+
+export const maxTimerCalls = 10_000;
 
 /** Child is a call that a method has made. */
 interface Child {
   readonly call: FakeCall;
-  readonly isOfStep: boolean;
+  /** The step whose function has made the call, and its outer steps. */
+  readonly steps: readonly StepScope[];
+  /** True if the call has failed, and the next call with its child key continues it. */
+  isContinued: boolean;
 }
 
 /**
  * FakeChildren lets a method that starts again find its earlier calls, with the rules of a node:
  *
  * - After a lost worker, it finds all calls, so that it takes the same path.
- * - After a failed attempt, a failed call starts anew, unless that could repeat work that must run at most once.
- * - A timer's next try finds only the calls inside steps, except for calls of shared methods. There, a cancelled call counts
- *   like a failed one.
+ * - After a failed attempt, a failed call is continued in a new run, with its ID, its steps and its own calls. But it keeps its
+ *   failure if the method has gone on after it.
+ * - The failed call of a method with atMostOnce starts anew instead, unless that could repeat work that must run at most once.
+ * - A timer's next try is like a retry, but a cancelled call counts as failed, and calls of shared methods start anew.
  */
 export class FakeChildren {
-  /** By the ID that all tries of a timer share, and by the child key. */
+  /** By the ID of the calling call, and by the child key. */
   readonly #children = new Map<string, Map<string, Child>>();
+  /** The calls of one key start in their order, also if an earlier one must wait. */
+  readonly #lines = new KeyQueue();
 
-  /** prepare numbers the next call of a method. Its result finds that call among the earlier ones, or starts it. */
-  prepare(parent: FakeCall, scope: Scope, request: FakeRequest): (start: () => FakeCall) => FakeCall {
+  constructor(private readonly steps: FakeSteps) {}
+
+  hasChildren({ callId }: FakeCall): boolean {
+    return !!this.#children.get(callId)?.size;
+  }
+
+  list({ callId }: FakeCall): ChildKeyInfo[] {
+    return [...(this.#children.get(callId) ?? [])].map(([key, { call, isContinued }]) => {
+      const { definition, method } = call.request;
+      const workflow = `${definition.name}-${method.name.toLowerCase()}`;
+      return { workflow, key, runId: call.runId, isContinued, isAtMostOnce: method.atMostOnce };
+    });
+  }
+
+  /** findOrStart numbers the next call of a method, and finds that call among the earlier ones, or starts it. */
+  async findOrStart(
+    parent: FakeCall,
+    scope: Scope,
+    request: FakeRequest,
+    start: (request: FakeRequest) => FakeCall,
+  ): Promise<Call<unknown>> {
     const step = currentStep();
     // Nodes recognize a call whose argument has its members in another order.
     const key = nextChildKey(step ?? scope, { ...request, input: sortMembers(request.input) });
     const children = this.#children.get(parent.callId) ?? new Map<string, Child>();
     this.#children.set(parent.callId, children);
-    return (start) => {
-      const child = children.get(key) ?? { call: start(), isOfStep: step !== undefined };
-      children.set(key, child);
+    const link = ChildCall.begin(scope, request, key, async () => request.method.atMostOnce);
+    const trigger = () => {
+      scope.task?.signal.throwIfAborted();
+      let child = children.get(key);
+      if (!child || child.isContinued) {
+        if (child) this.beginRetry(child.call, false);
+        const call = start(child ? { ...request, callId: child.call.callId } : request);
+        child = { call, steps: step?.chain ?? [], isContinued: false };
+        children.set(key, child);
+      }
       parent.children.add(child.call);
-      return child.call;
+      return link ? link.follow(child.call) : child.call;
     };
+    const line = `${parent.runId} ${request.definition.name}/${request.key}`;
+    if (!link?.ready && !this.#lines.isBusy(line)) return trigger();
+    return this.#lines.run(line, async () => {
+      await link?.ready;
+      return trigger();
+    });
   }
 
-  /** beginRetry must precede the attempt that follows a failed attempt. */
-  beginRetry(parent: FakeCall): void {
-    this.#forget(parent, ({ call }) => call.status === 'FAILED' && !call.hasAtMostOnceWork);
+  /** beginRetry must precede the attempt that follows a failed attempt, and each try of a timer. */
+  beginRetry(parent: FakeCall, isTimer = !!parent.request.isTimer): void {
+    const children = this.#children.get(parent.callId);
+    for (const [key, child] of children ?? []) {
+      const { call } = child;
+      const hasFailed = call.status === 'FAILED' || (isTimer && call.status === 'CANCELLED');
+      if (!hasFailed || this.steps.keepsFailure(parent, call)) continue;
+      if (!call.request.method.atMostOnce) child.isContinued = true;
+      else if (!call.hasAtMostOnceWork) children?.delete(key);
+    }
   }
 
-  /** beginTry must precede the first attempt of a timer's call. */
-  beginTry(parent: FakeCall): void {
-    const needsNewRun = (call: FakeCall) => call.hasEnded && call.status !== 'COMPLETED' && !call.hasAtMostOnceWork;
-    this.#forget(parent, ({ call, isOfStep }) => !isOfStep || call.request.method.shared || needsNewRun(call));
-  }
-
-  #forget({ callId }: FakeCall, matches: (child: Child) => boolean): void {
-    const children = this.#children.get(callId);
-    for (const [key, child] of children ?? []) if (matches(child)) children?.delete(key);
+  /** endTry drops the calls that the next try of a timer doesn't need. It returns the number of the remaining calls. */
+  endTry(parent: FakeCall): number {
+    const children = this.#children.get(parent.callId);
+    for (const [key, { call, steps }] of children ?? []) {
+      const { shared, atMostOnce } = call.request.method;
+      if (shared || (!atMostOnce && steps.some((step) => this.steps.hasOutcome(parent, step)))) children?.delete(key);
+    }
+    return children?.size ?? 0;
   }
 }

@@ -30,10 +30,9 @@ import {
 import { encodeOutput } from '../cluster/executor.js';
 import { type Definition, describeTimerOnly, type Method } from '../definition.js';
 import { CallError, ClusterError, codes, describeLargeArgument } from '../errors.js';
-import { describeFailure } from '../instances/failure.js';
-import { stepsOf } from '../instances/steps.js';
+import { explainFailure } from '../instances/steps.js';
 import { anObjectOfTotals, readTotals } from '../resource.js';
-import { currentStep, type FolderStore, isInsideKey, type PortRequest } from '../scope.js';
+import { type FolderStore, isInsideKey, type PortRequest, type Task } from '../scope.js';
 import { encodeState } from '../state/json.js';
 import { maxSteps } from '../state/limits.js';
 import { checkNames } from '../state/state-type.js';
@@ -42,7 +41,7 @@ import type { Stored } from '../stored.js';
 import { aUser, type TicketRequest, type UrlRequest } from '../tickets.js';
 import type { Commit, UnfinishedCall } from '../wire/generated.js';
 import { currentMethod, FakeCall, type FakeRequest, maxMessage } from './fake-call.js';
-import { FakeChildren } from './fake-children.js';
+import { FakeChildren, maxTimerCalls } from './fake-children.js';
 import { FakeDisk } from './fake-disk.js';
 import { readItems } from './fake-lists.js';
 import { FakePauses, pauseAfter } from './fake-pauses.js';
@@ -86,13 +85,16 @@ export class FakeCluster {
   readonly errors: string[] = [];
 
   readonly #calls = new Map<string, FakeCall>();
-  readonly #children = new FakeChildren();
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
   readonly #store = new FakeStore((row, path, committing) => this.#deleteFolder(row, path, committing));
   readonly #disk = new FakeDisk();
-  readonly #steps = new FakeSteps(() => this.killWorker());
+  readonly #steps = new FakeSteps(
+    () => this.killWorker(),
+    ({ request }) => this.#store.get(request.definition, request.key).folder,
+  );
+  readonly #children = new FakeChildren(this.#steps);
   /** The unfinished calls of timers, and of shared methods. */
   readonly #timerCalls = new Set<FakeCall>();
   readonly #sharedCalls = new Set<FakeCall>();
@@ -230,7 +232,7 @@ export class FakeCluster {
   }
 
   /**
-   * Is like `declared.key(key, options)`, but the calls come from a ticket: `currentUser` returns the user, and an
+   * Is like `declared.key(key, options)`, but the calls come from a ticket: `currentCall().user` is the user, and an
    * argument needs the option `input`.
    */
   asUser<T extends Stateful>(
@@ -380,7 +382,7 @@ export class FakeCluster {
   }
 
   /** startOrFindChild starts a call. A method's next attempt can get its earlier call instead. */
-  async #startOrFindChild(request: FakeRequest): Promise<FakeCall> {
+  async #startOrFindChild(request: FakeRequest): Promise<Call<unknown>> {
     const { method } = request;
     if (method.timerOnly) throw new ClusterError(`can't call ${method.title}: ${describeTimerOnly(method)}`, 400);
     const size = Buffer.byteLength(JSON.stringify({ key: request.key, input: request.input }));
@@ -393,11 +395,7 @@ export class FakeCluster {
     const scope = currentMethod();
     const parent = this.#calls.get(scope?.task?.runId ?? '');
     if (!scope || !parent) return this.#startOnce(request);
-    const findOrStart = this.#children.prepare(parent, scope, request);
-    const storing = stepsOf(scope)?.storeErrors(currentStep());
-    if (storing) await storing;
-    scope.task?.signal.throwIfAborted();
-    return findOrStart(() => this.#startOnce(request, parent));
+    return this.#children.findOrStart(parent, scope, request, (child) => this.#startOnce(child, parent));
   }
 
   #find(runId: string, { method, key }: Address): FakeCall {
@@ -435,7 +433,7 @@ export class FakeCluster {
         const freed = freeing.catch(() => {}); // the error is in this.errors
         if (!isBehindOthers) await freed;
       }
-      if (timer && outcome instanceof CallError) this.#store.pause(timer, outcome);
+      if (timer && outcome instanceof CallError) this.#endTry(call, timer, outcome);
       this.#timerCalls.delete(call);
       this.#sharedCalls.delete(call);
       call.end(outcome);
@@ -443,16 +441,30 @@ export class FakeCluster {
     return method.shared ? run() : this.#queue.run(line, run);
   }
 
+  #endTry(call: FakeCall, timer: StoredTimer, error: CallError): void {
+    this.#store.pause(timer, error);
+    const kept = this.#children.endTry(call);
+    if (kept <= maxTimerCalls) return;
+    const reason = `the timer has halted, because it would keep ${kept} calls of other keys, but the limit is ${maxTimerCalls}`;
+    this.#store.halt(timer, new CallError(call.runId, 'FAILED', `${reason}; set it again`, codes.stateLimit));
+  }
+
   #startDueTimers(movesClock: boolean): void {
     for (const { row, timer } of this.#store.waitingTimers()) {
       if (timer.dueMs > this.#store.nowMs || this.#isStopping) return;
       const { definition, key } = row;
       const method = definition.methods.find(({ name }) => name.toLowerCase() === timer.method) as Method;
-      const options = { metadata: {}, signal: undefined, idempotencyKey: undefined, callId: timer.callId };
+      const options = {
+        metadata: {},
+        signal: undefined,
+        idempotencyKey: undefined,
+        callId: timer.callId,
+        isTimer: true,
+      };
       timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options }, this.#store.nowMs);
       timer.call.movesClock = movesClock;
       timer.call.timerBeganMs = this.#store.nowMs;
-      this.#children.beginTry(timer.call);
+      this.#children.beginRetry(timer.call);
       void this.#enqueue(timer.call, timer);
     }
   }
@@ -550,7 +562,7 @@ export class FakeCluster {
         }
         if (call.hasEnded) break;
         this.#steps.forgetRaised(call);
-        const { code, reason, isFinal, retryAfterMs } = describeFailure(error);
+        const { code, reason, isFinal, retryAfterMs } = explainFailure(call.task as Task, error);
         if (++call.failures > method.retries || isFinal) {
           const failure = new CallError(
             call.runId,
@@ -572,7 +584,7 @@ export class FakeCluster {
 
   /** attempt rejects as soon as the attempt is aborted, even if the method continues. */
   #attempt(call: FakeCall, binding: FakeBinding): Promise<Envelope> {
-    const { definition, method, key, input, user, callId } = call.request;
+    const { definition, method, key, input, user, callId, isTimer = false } = call.request;
     const space = this.#spaceOf(definition);
     const { fence } = binding;
     binding.noteInstance(call);
@@ -607,12 +619,14 @@ export class FakeCluster {
         this.#store.putNote(call, json);
         return { isStale: false };
       };
+      const loadChildren = async () => ({ isStale: false, children: this.#children.list(call), next: '' });
       const { runId } = call;
       const task = {
         key,
         fence,
         runId,
         callId,
+        isTimer,
         user,
         signal,
         ...textSinkFor(call, events, signal),
@@ -620,7 +634,8 @@ export class FakeCluster {
         renewFence,
         store,
         checkCompletion: async (output: unknown) => void encodeOutput({ output }, maxMessage),
-        steps: { ...this.#steps.storeFor(call, () => space.isKilled), putNote },
+        steps: { ...this.#steps.storeFor(call, () => space.isKilled), putNote, loadChildren },
+        hasChildren: this.#children.hasChildren(call),
         note: this.#store.noteOf(definition, key),
         hasSteps: this.#steps.hasSteps(call),
         items: this.#store.itemStoreFor(definition, key, () => interrupt(stateReplaced)),
@@ -628,6 +643,7 @@ export class FakeCluster {
         openPorts: (request: PortRequest) => space.ports.open(key, request),
         context: this.#context,
       };
+      call.task = task;
       space.instances.call(method, { input }, task).then(complete).catch(reject);
     }).finally(() => clearTimeout(timer));
   }

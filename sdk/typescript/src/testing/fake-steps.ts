@@ -1,10 +1,11 @@
 import { show } from '../base/options.js';
-import { ownNameOf, showStep } from '../base/step-name.js';
+import { ownNameOf } from '../base/step-name.js';
 import { codes, StateError } from '../errors.js';
 import { isOrdinaryError, keyOf } from '../instances/earlier-steps.js';
+import { titleOfEntry } from '../instances/step-values.js';
 import { type StepStore, stepStatuses } from '../scope.js';
 import { maxStepErrorBytes, maxStepErrors } from '../state/limits.js';
-import type { MethodStep } from '../wire/generated.js';
+import type { MethodStep, StepName } from '../wire/generated.js';
 import { type FakeCall, maxMessage } from './fake-call.js';
 import { maxTextBytes } from './fake-text.js';
 
@@ -23,8 +24,10 @@ interface CallSteps {
   /** The size of the steps without their streamed text, which has a limit of its own. */
   bytes: number;
   textBytes: number;
-  /** The errors of ordinary steps, which have limits of their own. */
+  /** The errors of ordinary steps and the failures of calls, which have limits of their own. */
   errors: MethodStep[];
+  /** The folder that the key had when a step was stored. */
+  folder?: string | undefined;
 }
 
 /** FakeSteps has the stored steps of a FakeCluster, with the limits of a real cluster. */
@@ -33,7 +36,21 @@ export class FakeSteps {
   /** By the ID of the call, which all tries of a timer share. */
   readonly #calls = new Map<string, CallSteps>();
 
-  constructor(private readonly killWorker: () => void) {}
+  constructor(
+    private readonly killWorker: () => void,
+    private readonly folderOf: (call: FakeCall) => string | undefined,
+  ) {}
+
+  hasOutcome({ callId }: FakeCall, step: StepName): boolean {
+    const status = this.#calls.get(callId)?.steps.get(keyOf(step))?.status;
+    return status === stepStatuses.done || status === stepStatuses.failed;
+  }
+
+  /** keepsFailure reports whether a method has gone on after the failure of its call `child`. */
+  keepsFailure({ callId }: FakeCall, child: FakeCall): boolean {
+    const errors = this.#calls.get(callId)?.errors ?? [];
+    return errors.some(({ status, name }) => status === stepStatuses.callFailed && name === child.runId);
+  }
 
   hasSteps(call: FakeCall): boolean {
     return this.#listOf(call).length > 0;
@@ -43,7 +60,7 @@ export class FakeSteps {
    * storeFor returns the store of an attempt. An attempt that is over has an aborted signal, so no answer is stale. The next
    * attempt waits for the key at the same worker, so only a killed worker loses a late result.
    */
-  storeFor(call: FakeCall, isWorkerKilled: () => boolean): Omit<StepStore, 'putNote'> {
+  storeFor(call: FakeCall, isWorkerKilled: () => boolean): Omit<StepStore, 'putNote' | 'loadChildren'> {
     return {
       maxRequestBytes: maxMessage,
       load: async ({ onlyCheck }) => ({
@@ -51,7 +68,7 @@ export class FakeSteps {
         steps: onlyCheck ? [] : this.#listOf(call),
         next: 0,
         storesErrors: true,
-        refusal: '',
+        refusal: this.#findRefusal(call),
       }),
       put: async (step) => {
         const kill = this.#takeKill(step);
@@ -72,10 +89,10 @@ export class FakeSteps {
     };
   }
 
-  /** forgetRaised lets the functions run again after an attempt has failed. */
+  /** forgetRaised removes the errors that aren't kept, after an attempt has failed. */
   forgetRaised(call: FakeCall): void {
     const stored = this.#calls.get(call.callId);
-    if (stored) stored.errors = stored.errors.filter(({ status }) => status !== stepStatuses.raised);
+    if (stored) stored.errors = stored.errors.filter(({ status, isKept }) => isKept || status !== stepStatuses.raised);
   }
 
   /** checkPlannedKill throws if the step of a planned kill has never occurred, and then forgets the plan. */
@@ -90,6 +107,12 @@ export class FakeSteps {
     );
   }
 
+  #findRefusal(call: FakeCall): string {
+    const folder = this.#calls.get(call.callId)?.folder;
+    if (folder === undefined || folder === this.folderOf(call)) return '';
+    return 'the key has got a new, empty folder since a step was stored, so the files of that step are missing; make a new call';
+  }
+
   #takeKill({ name, count, status }: MethodStep): PlannedKill | undefined {
     const kill = this.plannedKill;
     if (!kill || (status !== stepStatuses.done && status !== stepStatuses.failed)) return undefined;
@@ -100,20 +123,27 @@ export class FakeSteps {
 
   #listOf({ callId }: FakeCall): MethodStep[] {
     const stored = this.#calls.get(callId);
-    return stored ? [...stored.steps.values(), ...stored.errors] : [];
+    const errors = stored?.errors.filter(({ status }) => status !== stepStatuses.callFailed) ?? [];
+    return [...(stored?.steps.values() ?? []), ...errors.map((error) => ({ ...error }))];
   }
 
-  #put({ callId }: FakeCall, step: MethodStep): void {
+  #put(owner: FakeCall, step: MethodStep): void {
+    const { callId } = owner;
     const call: CallSteps = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0, textBytes: 0, errors: [] };
     this.#calls.set(callId, call);
     const refuse = (problem: string) =>
-      new StateError(`can't store the step ${showStep(step.name)}: ${problem}`, codes.stateLimit);
-    if (isOrdinaryError(step)) {
+      new StateError(`can't store ${titleOfEntry(step)}: ${problem}`, codes.stateLimit);
+    if (isOrdinaryError(step) || step.status === stepStatuses.callFailed) {
+      const same = call.errors.find((error) => keyOf(error) === keyOf(step) && error.order === step.order);
+      if (same) {
+        same.isKept &&= step.isKept;
+        return;
+      }
       const bytes = call.errors.reduce((sum, error) => sum + sizeOf(error), sizeOf(step));
       if (call.errors.length >= maxStepErrors || bytes > maxStepErrorBytes) {
         throw refuse(`a call can store ${maxStepErrors} errors of steps, with ${maxStepErrorBytes} bytes together`);
       }
-      call.errors.push(step);
+      call.errors.push({ ...step });
       return;
     }
     const bytes = call.bytes - sizeOf(call.steps.get(keyOf(step))) + sizeOf(step);
@@ -123,7 +153,9 @@ export class FakeSteps {
     }
     const hasRoom = !step.streamed || call.textBytes + Buffer.byteLength(step.streamed) <= maxTextBytes;
     const streamed = hasRoom ? step.streamed : '[null]';
-    call.steps.set(keyOf(step), { ...step, streamed });
+    const isAtMostOnce = step.status === stepStatuses.started || !!call.steps.get(keyOf(step))?.isAtMostOnce;
+    call.steps.set(keyOf(step), { ...step, streamed, isAtMostOnce });
+    call.folder ??= this.folderOf(owner);
     call.bytes = bytes;
     call.textBytes += Buffer.byteLength(streamed);
   }

@@ -16,6 +16,7 @@ const maxTimers = 16;
 const minPauseMs = 2000;
 const maxChosenPauseMs = 24 * 3600 * 1000;
 const maxPauseSeconds = 600;
+const lastDateMs = 8.64e15;
 
 /** StoredTimer is a timer whose call hasn't completed. */
 export interface StoredTimer extends TimerSetting {
@@ -142,6 +143,12 @@ export class FakeStore {
     const doubledMs = Math.min(2 ** ++timer.failures, maxPauseSeconds) * 1000;
     const pauseMs = error.cause instanceof RetryAfterError ? error.cause.afterMs : doubledMs;
     timer.dueMs = this.nowMs + Math.min(Math.max(pauseMs, minPauseMs), maxChosenPauseMs);
+  }
+
+  /** halt stops the tries of a timer until it is set again. */
+  halt(timer: StoredTimer, error: CallError): void {
+    timer.error = error;
+    timer.dueMs = lastDateMs;
   }
 
   /** put cancels the calls of removed timers, except for the call that commits. */
