@@ -1,7 +1,8 @@
 """The keys by which a later attempt finds the calls that an earlier attempt has made to other keys.
 
 A key is `POSITION-HASH` in a method, and `STEP_ID-POSITION-HASH` in a step. The hash covers the called key and the
-argument. This form must stay the same in all releases, because an attempt can be repeated after an upgrade.
+argument. The key of a hook's call is `hook-UUID`. These forms must stay the same in all releases, because an
+attempt can be repeated after an upgrade.
 
 The position counts all calls of the method or step, so it changes if parallel branches make their calls in another
 order. So an attempt first loads the existing keys. Among equal calls, each call then takes the lowest existing position
@@ -15,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from limpet._call import Request
-from limpet._task import EarlierCalls, Scope, StepScope
+from limpet._task import ChildKey, EarlierCalls, Scope, StepScope
 
 _KEY = re.compile(r"((?:[0-9a-f-]{36}-)?)(\d{1,18})-([0-9a-f]{32})")
 
@@ -24,14 +25,15 @@ def hash_call(request: Request) -> str:
     return hashlib.sha256(request.identity().encode()).hexdigest()[:32]
 
 
-def is_key_of_step(key: str) -> bool:
-    return bool((match := _KEY.fullmatch(key)) and match[1])
+def step_id_in(key: str) -> str:
+    """Returns the ID of the step that has made a call, or "" if no step has made it."""
+    return match[1].removesuffix("-") if (match := _KEY.fullmatch(key)) else ""
 
 
-def index_calls(children: Iterable[tuple[str, str]]) -> EarlierCalls:
-    """Accepts pairs of a workflow and a child key. It ignores the keys of hooks and of the published SDK."""
+def index_calls(children: Iterable[ChildKey]) -> EarlierCalls:
+    """Ignores the keys of hooks and of the published SDK."""
     positions = defaultdict(list)
-    for workflow, key in children:
+    for workflow, key, *_ in children:
         if match := _KEY.fullmatch(key):
             positions[match[1], _name_call(workflow, match[3])].append(int(match[2]))
     return {call: sorted(found) for call, found in positions.items()}

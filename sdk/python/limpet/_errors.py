@@ -22,6 +22,8 @@ STEP_REFUSED = "limpet.step_refused"
 TIMEOUT = "limpet.timeout"
 WORKER_LOST = "limpet.worker_lost"
 
+NOTE_MARK = "Note from Limpet: "  # begins the line that explains the stored answers of a failed attempt
+
 
 class CallError(Exception):
     """The run of a call has failed or was cancelled. `reason` is the error of its last attempt.
@@ -49,6 +51,10 @@ class CallError(Exception):
 
 class ClusterError(Exception):
     """The cluster has refused a request, or can't be reached."""
+
+
+class RunIsGone(ClusterError):
+    """The cluster doesn't know a run, or no longer knows it."""
 
 
 class HookError(Exception):

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol
 
+from limpet._base._step_name import Identity
 from limpet._base._step_text import StepText
 from limpet._base._times import CallTimes
 from limpet._declare import Class, Method, PortOptions
@@ -83,6 +84,8 @@ class StepStatus(enum.IntEnum):
     FAILED = 3
     RAISED = 4
     UNSTORABLE = 5
+    CANCELLED = 6
+    CALL_FAILED = 7
 
 
 class StepRecord(NamedTuple):
@@ -96,6 +99,38 @@ class StepRecord(NamedTuple):
     streamed: str = ""
     duration_us: int = 0
     order: int = 0
+    is_kept: bool = False
+    is_at_most_once: bool = False
+
+    @property
+    def identity(self) -> Identity:
+        return self.name, self.number
+
+    @property
+    def is_error(self) -> bool:
+        """Errors are no outcomes: a step can have several, and then an outcome."""
+        return self.status >= StepStatus.RAISED
+
+    @property
+    def must_not_repeat(self) -> bool:
+        return self.is_at_most_once or self.status in (StepStatus.STARTED, StepStatus.FAILED)
+
+
+class ChildKey(NamedTuple):
+    """The fields of the message ChildKeyInfo."""
+
+    workflow: str
+    key: str
+    run_id: str
+    is_continued: bool
+    is_at_most_once: bool
+
+
+class ChildCall(NamedTuple):
+    """A call that a method or step has made to another key."""
+
+    title: str
+    earlier: ChildKey | None  # set if the call finds the run of an earlier attempt
 
 
 # The positions of the calls that earlier attempts have made, in ascending order; see `_child_keys`.
@@ -155,8 +190,8 @@ class Task(Protocol):
     key: str
     fence: int
     run_id: str
-    call_id: str  # differs from `run_id` only in the call of a timer
-    is_timer: bool  # the first try of an imported timer has its `run_id` as `call_id`, so the IDs can't tell
+    call_id: str  # differs from `run_id` in the call of a timer, and in a call that continues a failed one
+    is_timer: bool
     method: Method | None  # None for a free run
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
     cursor: str  # belongs to `stored_version`
@@ -167,6 +202,8 @@ class Task(Protocol):
     has_steps: bool  # true if earlier attempts have stored steps
     has_children: bool  # true if they have called other keys
     earlier_calls: EarlierCalls
+    earlier_children: Mapping[tuple[str, str], ChildKey]  # by the workflow in lower case, and the key
+    advice: str  # for the reason of a failure; see `_advice`
     is_abandoned: bool  # true if the worker no longer holds the key for this attempt, although its code still runs
 
     @property
@@ -232,8 +269,11 @@ class Task(Protocol):
 
     async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None: ...
 
-    async def load_child_keys(self) -> list[tuple[str, str]]:
-        """Returns the workflows and keys of the calls of earlier attempts. Cancels an attempt that is over."""
+    async def load_child_keys(self) -> list[ChildKey]:
+        """Returns the calls of earlier attempts. Cancels an attempt that is over."""
+
+    async def is_at_most_once(self, workflow: str) -> bool:
+        """Reports whether a method runs at most once. The caller's declaration of a class can lack its options."""
 
     def warn(self, message: str, *, is_for_call: bool = True) -> None:
         """Writes a warning to the worker's log, and with `is_for_call` also to the call's log."""
@@ -259,8 +299,13 @@ class Scope:
     owner: asyncio.Task[Any] | None = None  # the asyncio task of a method or hook, while it runs
     is_stopping: Callable[[], bool] = bool  # in a method, reports whether its worker is stopping
     has_failed: bool = False  # true once the method or the step's function has raised an error or a cancellation
+    has_returned: bool = False  # true while it only waits for its running steps, and afterwards
+    was_refused: bool = False  # true once it has got a `Refusal`
     refused_steps: set[str] = field(default_factory=set)  # the names in the warnings about steps that came too late
     step_counts: dict[str, int] = field(default_factory=dict)  # the outcomes that this execution has used, by name
+    failed_steps: dict[str, bool] = field(default_factory=dict)  # by name; true for a step with `at_most_once`
+    error_orders: dict[Identity, int] = field(default_factory=dict)  # of the latest error that it has got from a step
+    started_calls: dict[str, ChildCall] = field(default_factory=dict)  # in a method, by the IDs of their runs
     at_most_once_steps: int = 0  # how many this execution has taken or replayed, including inner steps
     unsent_chunks: dict[str, Iterator[Any]] = field(default_factory=dict)  # of the replays that have begun, by name
     used_positions: dict[str, int] = field(default_factory=dict)  # see `_child_keys`
@@ -295,6 +340,8 @@ class StepScope(Scope):
     step_id: str
     first_child_index: int
     is_beside_method: bool  # true in a yielding step and its inner steps, during which the method goes on
+    function_task: asyncio.Task[Any] | None  # the task that awaits the function
+    on_cancel: Callable[[], None]  # notes that the step is cancelled, although its thread goes on
     text: StepText = field(default_factory=StepText)
 
     @property
@@ -330,10 +377,10 @@ class ScopeBlock:
         # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
         # method would get the children of load in the next attempt.
         first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
-        self._scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view, state)
+        self.scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view, state)
 
     def __enter__(self) -> Scope:
-        scope = self._scope
+        scope = self.scope
         scope.owner = asyncio.current_task()
         scope.sole_task = scope.owner if scope.state else None
         self._token = _scope.set(scope)
@@ -346,8 +393,8 @@ class ScopeBlock:
         return scope
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._scope._pid = self._scope.steps = self._scope.sole_task = self._scope.owner = None
-        self._scope.has_failed |= error is not None
+        self.scope._pid = self.scope.steps = self.scope.sole_task = self.scope.owner = None
+        self.scope.has_failed |= error is not None
         try:
             _scope.reset(self._token)
         except ValueError:  # the garbage collector ends an abandoned method in another context
@@ -369,7 +416,10 @@ def enter_step(scope: StepScope) -> Iterator[None]:
 
 
 def current_call_id() -> str:
-    """Returns an ID for idempotency keys. All tries of a timer share it. In other calls, it equals `run_id`."""
+    """Returns an ID for idempotency keys. It equals `run_id`, except in a call that continues earlier work.
+
+    All tries of a timer share one ID. A call that a retry of its caller continues keeps the ID of its first run.
+    """
     scope = current_scope()
     if scope is None or not scope.is_open or scope.task is None:
         raise RuntimeError("current_call_id is available only during a call, load or save")

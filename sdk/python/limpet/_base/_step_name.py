@@ -4,6 +4,8 @@ An inner step has the prefix `COUNT:NAME` and NUL for each of its outer steps, t
 NUL in a name, so no two steps get the same name. The file api/limpet/v1/step_name.go has the node's side.
 """
 
+import uuid
+
 Identity = tuple[str, int]  # the name of a step on the wire, and its count
 
 MAX_DEPTH = 8
@@ -26,6 +28,10 @@ def outer_steps(name: str) -> list[Identity]:
     outer, _ = split_name(name)
     parts = [one.partition(":") for one in outer]
     return [(_END.join([*outer[:depth], own]), int(count)) for depth, (count, _, own) in enumerate(parts)]
+
+
+def make_step_id(call_id: uuid.UUID, identity: Identity) -> str:
+    return str(uuid.uuid5(call_id, f"{identity[1]}:{identity[0]}"))
 
 
 def quote_name(name: str, count: int = 1) -> str:

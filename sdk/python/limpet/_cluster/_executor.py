@@ -31,6 +31,7 @@ from limpet._errors import (
     BAD_STATE,
     CRASH,
     STATE_LIMIT,
+    STEP_REFUSED,
     BadArgumentError,
     ClusterError,
     NonRetryableError,
@@ -43,7 +44,7 @@ from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists
-from limpet._task import EarlierCalls, LockedFolder, OpenPorts, Scope, StepRecord, current_scope
+from limpet._task import ChildKey, EarlierCalls, LockedFolder, OpenPorts, Scope, StepRecord, current_scope
 from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
@@ -93,7 +94,7 @@ class Attempt:
     key = ""
     fence = 0
     stored_version: str | None = None
-    cursor = note = ""
+    cursor = note = advice = ""
     user: str | None = None
     commit: dict[str, Any] | None = None
     has_steps = has_children = is_abandoned = is_last_call = False
@@ -110,6 +111,7 @@ class Attempt:
         self.task_run_id: str = action.task_run_external_id
         self.times = assignment.times
         self.earlier_calls: EarlierCalls = {}
+        self.earlier_children: Mapping[tuple[str, str], ChildKey] = {}
         self.sdk_context: Any = None
         self.task: asyncio.Task[None] | None = None
         self.has_ended = False
@@ -210,7 +212,10 @@ class Attempt:
 
     async def put_late_step(self, record: StepRecord) -> None:
         link = self.executor.link
-        late = {"worker_id": link.worker_id, "call_id": self.call_id if self.is_timer else ""}
+        late = {
+            "worker_id": link.worker_id,
+            "call_id": self.call_id if self.is_timer or self.call_id != self.run_id else "",
+        }
         request = steps.encode_put(link.nodes, self.assignment.action, record, late)
         await thread.on_wire(steps.put_step(link.nodes, record.name, request))
 
@@ -223,11 +228,14 @@ class Attempt:
     async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None:
         await thread.on_wire(steps.report_unused(self.executor.link.nodes, self.assignment.action, unused))
 
-    async def load_child_keys(self) -> list[tuple[str, str]]:
+    async def load_child_keys(self) -> list[ChildKey]:
         children = await thread.on_wire(steps.load_child_keys(self.executor.link.nodes, self.assignment.action))
         if children is None:
             self.cancel(_TAKEN_BACK)
         return children or []
+
+    async def is_at_most_once(self, workflow: str) -> bool:
+        return await thread.on_wire(steps.is_at_most_once(self.executor.link.nodes, workflow))
 
     def warn(self, message: str, *, is_for_call: bool = True) -> None:
         # The capture of log lines depends on the program's handlers, and must not send the line a second time.
@@ -435,8 +443,8 @@ class Executor:
         if key is None or fence is None:
             raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
         attempt.key, attempt.fence = key, int(fence)
-        if timer_call_id := metadata.get("limpet.pin.call"):
-            attempt.call_id, attempt.is_timer = timer_call_id, True
+        if call_id := metadata.get("limpet.pin.call"):  # a continued call has it too, but only a timer has no parent
+            attempt.call_id, attempt.is_timer = call_id, not action.parent_workflow_run_id
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attempt.has_steps, attempt.has_children = "limpet.pin.steps" in metadata, "limpet.pin.children" in metadata
@@ -449,9 +457,9 @@ class Executor:
             return "{}"
 
     def _report_failure(self, attempt: Attempt, error: BaseException) -> None:
-        failure = _failure.describe(error)
+        failure = _failure.describe_attempt(error, attempt)
         stack = stack_of(error) if failure.code == CRASH else ""
-        if failure.code in (CRASH, BAD_STATE, STATE_LIMIT):  # the class's author must act, not the caller
+        if failure.code in (CRASH, BAD_STATE, STATE_LIMIT, STEP_REFUSED):  # the class's author must act, not the caller
             title = f"{attempt.handler.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}"
             _log.warning(f"{title}\n{stack or failure.reason}")
         attempt.times.note_failure()

@@ -16,7 +16,7 @@ from limpet._adapter import _sdk
 from limpet._base import _tracing
 from limpet._base._settings import Settings
 from limpet._call import CallEntry, Feed, Request, TicketRequest, UrlRequest
-from limpet._child_keys import claim_key, hash_call
+from limpet._child_keys import hash_call
 from limpet._cluster._executor import Attempt
 from limpet._declare import Class
 from limpet._errors import (
@@ -24,11 +24,19 @@ from limpet._errors import (
     CallError,
     CircleError,
     ClusterError,
+    RunIsGone,
     describe_large_argument,
     guess_error,
     read_marked_error,
 )
-from limpet._instances._steps import prepare_call
+from limpet._instances._child_calls import (
+    NewChild,
+    claim_child,
+    find_started,
+    note_start,
+    prepare_call,
+    receive_outcome,
+)
 from limpet._task import Chunk, InstanceInfo, current_scope
 from limpet._wire import thread
 from limpet._wire.addresses import Addresses
@@ -85,14 +93,18 @@ class ClusterTransport:
     async def call(self, request: Request) -> dict[str, Any]:
         if sdk := _adapter_in_durable_task():
             return dict(await sdk.call_as_step(self._sdk_client(), request))
-        trigger = await self._prepare(request)
-        return await thread.on_wire(self._client().call(trigger, _current_watch()))
+        trigger, child = await self._prepare(request)
+        return await receive_outcome(
+            child.call if child else None, thread.on_wire(self._client().call(trigger, _current_watch()))
+        )
 
     async def start(self, request: Request) -> str:
         if sdk := _adapter_in_durable_task():
             return str(await sdk.start_as_step(self._sdk_client(), request))
-        trigger = await self._prepare(request)
-        return (await thread.on_wire(self._client().start(trigger, awaits=False)))[0]
+        trigger, child = await self._prepare(request)
+        run_id, _ = await thread.on_wire(self._client().start(trigger, awaits=False))
+        note_start(child, run_id)
+        return run_id
 
     async def check_run(self, run_id: str, request: Request) -> None:
         run = await thread.on_wire(self._client().ask("GetCall", run_id=run_id))
@@ -100,7 +112,9 @@ class ClusterTransport:
             raise ClusterError(f"the run {run_id} is not a call of {request.method.title} for this key")
 
     async def output(self, run_id: str) -> dict[str, Any]:
-        return await thread.on_wire(self._client().output(run_id, b"", _current_watch()))
+        return await receive_outcome(
+            find_started(run_id), thread.on_wire(self._client().output(run_id, b"", _current_watch()))
+        )
 
     async def instance(self, run_id: str) -> InstanceInfo | None:
         return await thread.on_wire(self._client().instance(run_id, _current_watch()))
@@ -177,14 +191,15 @@ class ClusterTransport:
     def _workflow_of(self, request: Request) -> str:
         return self._settings.qualify(request.cls.workflow_name(request.method))
 
-    async def _prepare(self, request: Request) -> _Trigger:
-        trigger = self._trigger(request)  # first, so that the call stays a child if its method ends meanwhile
-        if preparing := prepare_call():
+    async def _prepare(self, request: Request) -> tuple[_Trigger, NewChild | None]:
+        child = claim_child(self._workflow_of(request), request) if _is_in_worker() else None
+        trigger = self._trigger(request, child)  # first, so that the call stays a child if its method ends meanwhile
+        if child and (preparing := prepare_call(child)):
             await preparing  # a yielding step can take longer than the deadline
-            return replace(trigger, deadline=time.monotonic() + _CHILD_START_SECONDS)
-        return trigger
+            return replace(trigger, deadline=time.monotonic() + _CHILD_START_SECONDS), child
+        return trigger, child
 
-    def _trigger(self, request: Request) -> _Trigger:
+    def _trigger(self, request: Request, child: NewChild | None) -> _Trigger:
         # The ID is in the metadata and not in a header, because an agent gives each try a header of its own.
         metadata = {"limpet.request_id": str(uuid.uuid4()), **_tracing.current_metadata(), **request.metadata}
         message = rpc("TriggerWorkflow").request(
@@ -192,7 +207,7 @@ class ClusterTransport:
             input=json.dumps(request.input, ensure_ascii=False, separators=(",", ":")),
             additional_metadata=json.dumps(metadata),
         )
-        if parent := _current_parent(message.name, request):
+        if parent := _current_parent(request, child):
             message.parent_id, message.parent_task_run_external_id = parent.run_id, parent.task_run_id
             message.child_index, message.child_key = parent.child_index, parent.child_key
         deadline = time.monotonic() + (_CHILD_START_SECONDS if parent else _START_SECONDS)
@@ -239,6 +254,10 @@ def _adapter_in_durable_task() -> Any:
     return sdk if sdk and sdk.is_in_durable_task() else None
 
 
+def _is_in_worker() -> bool:
+    return (scope := current_scope()) is not None and isinstance(scope.task, Attempt)
+
+
 def _current_attempt() -> Attempt | None:
     """Returns the attempt whose method or hook is running. Work that has outlived them is an ordinary caller."""
     scope = current_scope()
@@ -247,14 +266,13 @@ def _current_attempt() -> Attempt | None:
     return None if scope.is_hook and scope.task.is_cancelled else scope.task
 
 
-def _current_parent(workflow: str, request: Request) -> Parent | None:
+def _current_parent(request: Request, child: NewChild | None) -> Parent | None:
     """Without the child key, only the position of a call would count, and an attempt could get another call's run."""
     if scope := current_scope():
         if (attempt := _current_attempt()) is None:
             return None
-        index = scope.next_child_index()
         # Only some attempts run a hook, so its calls are always new.
-        key = str(uuid.uuid4()) if scope.is_hook else claim_key(scope, index, workflow, request)
+        index, key = (child.position, child.key) if child else (scope.next_child_index(), f"hook-{uuid.uuid4()}")
         return Parent(attempt.run_id, attempt.task_run_id, index, key)
     sdk = _sdk.adapter_if_used()
     if found := sdk and sdk.current_task():
@@ -392,7 +410,7 @@ class _Client:
         try:
             run = await self._nodes.call("GetCall", patience=_START_SECONDS, run_id=run_id)
         except RpcError as error:
-            return ClusterError(str(error)) if error.code == Code.NOT_FOUND else guess_error(run_id, text)
+            return RunIsGone(str(error)) if error.code == Code.NOT_FOUND else guess_error(run_id, text)
         if not run.code:  # it has been retried, or its result is too large for the stream
             return guess_error(run_id, text)
         return CallError(run_id, run.status, run.error, run.code)

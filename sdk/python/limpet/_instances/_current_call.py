@@ -16,7 +16,7 @@ from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 from limpet._base import _log
 from limpet._instances._step_api import FROM_ANNOTATION, step
 from limpet._instances._step_producers import enclosing_producers
-from limpet._instances._steps import StepOptions, method_of, outlived
+from limpet._instances._steps import StepOptions, is_inside, method_of, misused_handle, outlived
 from limpet._instances._yielding_step import Items, YieldingStep
 from limpet._task import Scope, StepScope, current_scope
 
@@ -203,26 +203,39 @@ class CurrentCall:
         async def call() -> Any:
             if ambient is not scope and scope.is_open and scope.task:
                 scope.task.enter(scope)  # the program may have imported the SDK after it took the handle
-                self._warn_if_in_step(ambient)
             result = function()
             return await result if inspect.isawaitable(result) else result
 
         # In its own call, the function also keeps the variables that were set after the handle was taken.
-        if ambient is scope:
+        if ambient is scope and scope.is_open:
             return await call()
         context = self._context.copy()
         if producers := enclosing_producers.get():
             context.run(enclosing_producers.set, producers)
+        context.run(misused_handle.set, self._find_misuse(ambient))
         return await _await_in(context, call())
 
-    def _warn_if_in_step(self, ambient: Scope | None) -> None:
-        if isinstance(ambient, StepScope) and ambient.is_open and ambient.method is self._scope:
-            if not self._has_warned:
-                _log.warning(
-                    f"the step {ambient.title} uses the handle of its method, in call {self._id}, so this work counts "
-                    "for the method, although a later attempt skips it: take the handle inside the step"
-                )
+    def _find_misuse(self, ambient: Scope | None) -> StepScope | None:
+        """Returns the step for which no step or call may go through this handle now."""
+        scope = self._scope
+        if isinstance(scope, StepScope) and scope.has_returned and not scope.has_failed:
+            return scope
+        if not (isinstance(ambient, StepScope) and ambient.is_open and is_inside(ambient, scope)):
+            return None
+        # Any other task of the loop can be the consumer of a queue, which the function has only started.
+        function_task = ambient.function_task
+        if function_task and (
+            asyncio.current_task() is function_task or asyncio.get_running_loop() is not function_task.get_loop()
+        ):
+            return ambient
+        if not self._has_warned:
             self._has_warned = True
+            _log.warning(
+                f"a task that the step {ambient.title} has started uses a handle from outside of the step, in call "
+                f"{self._id}. If this work belongs to the step, a later attempt skips it: "
+                "take the handle inside the step"
+            )
+        return None
 
 
 @types.coroutine

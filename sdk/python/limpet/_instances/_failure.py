@@ -1,5 +1,6 @@
 """Decides what an exception of a method means for its call."""
 
+import re
 from datetime import timedelta
 from typing import NamedTuple
 
@@ -7,6 +8,7 @@ from limpet._adapter import _sdk
 from limpet._errors import (
     BAD_ARGUMENT,
     CRASH,
+    NOTE_MARK,
     STEP_INTERRUPTED,
     AppError,
     BadArgumentError,
@@ -16,6 +18,7 @@ from limpet._errors import (
     StateError,
     StepInterrupted,
 )
+from limpet._task import Task
 
 
 class Failure(NamedTuple):
@@ -36,6 +39,15 @@ def describe(error: BaseException) -> Failure:
     is_final = isinstance(error, (NonRetryableError, sdk.NonRetryableError) if sdk else NonRetryableError)
     has_delay = isinstance(error, (RetryAfterError, sdk.RetryAfterError) if sdk else RetryAfterError)
     return Failure(CRASH, reason_of(error), is_final, getattr(error, "after", None) if has_delay else None)
+
+
+def describe_attempt(error: BaseException, task: Task) -> Failure:
+    """Adds the attempt's advice to the reason. It replaces the advice in the failure of a called key."""
+    failure = describe(error)
+    if not task.advice or (isinstance(error, AppError) and not task.is_timer):  # callers show this message to users
+        return failure
+    reason = re.sub(f"\n{NOTE_MARK}.*", "", failure.reason)
+    return failure._replace(reason=f"{reason}\n{task.advice}")
 
 
 def gives_up_changes(error: BaseException) -> bool:

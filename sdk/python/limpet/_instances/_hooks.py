@@ -222,40 +222,11 @@ class Hooks:
         """Runs a method that isn't shared, and returns the envelope of its result."""
         if task.has_children:
             await load_earlier_calls(task)
-        steps: Steps | None = None
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
-            with task.times.method, UserCode(self._class, task.key, task, is_hook=False, state=entry.state) as scope:
-                scope.is_stopping = lambda: self.is_stopping
-                if scope.state:
-                    scope.state.method_context = contextvars.copy_context()
-                try:
-                    output = method.encode_result(await invoke(entry.instance))
-                    if scope.steps and task.is_cancelled:  # the method has swallowed the cancellation
-                        await steps_of(scope).end_with_failure(scope, asyncio.CancelledError())
-                    elif scope.steps:
-                        await steps_of(scope).producers.finish(scope)
-                except _FAILURES as error:
-                    if scope.steps:
-                        await steps_of(scope).end_with_failure(scope, error)
-                    raise
-                finally:
-                    if scope.state:
-                        scope.state.method_context = None
-                    steps = steps_of(scope) if scope.steps or task.has_steps else None
-                if steps:
-                    steps.warn_if_running(scope)
-        except _FAILURES:
-            if steps:
-                await steps.wait_for_writes()
-            raise
-        else:
-            if steps:
-                await steps.wait_for_writes()
-                if task.has_steps:
-                    await steps.report_unused()
-                raise_if_cancelled(task)  # the method may have swallowed the cancellation of a step
-            return output
+            code = UserCode(self._class, task.key, task, is_hook=False, state=entry.state)
+            code.scope.is_stopping = lambda: self.is_stopping
+            return await run_with_steps(code, method, invoke, entry.instance, task.times.method)
         finally:
             # A method that the stop has interrupted has done half of its work, and starts again on another worker.
             was_interrupted = self.is_stopping and task.is_cancelled
@@ -356,9 +327,56 @@ async def _release(ports: OpenPorts | None, folder: HeldFolder | None, amount: H
             amount.release()
 
 
+async def run_with_steps(
+    code: UserCode, method: Method, invoke: Invoke, instance: Any, stopwatch: contextlib.AbstractContextManager[object]
+) -> dict[str, Any]:
+    """Runs a method, and ends its steps and its calls of other keys. Returns the envelope of the result."""
+    scope, task = code.scope, code.scope.task
+    assert task
+    steps: Steps | None = None
+    try:
+        with stopwatch, code:
+            if scope.state:
+                scope.state.method_context = contextvars.copy_context()
+            try:
+                if task.has_steps or task.has_children:
+                    steps = steps_of(scope)
+                    if task.has_steps and not scope.is_shared:
+                        await steps.load()
+                        raise_if_cancelled(task)
+                output = method.encode_result(await invoke(instance))
+                if scope.steps and task.is_cancelled:  # the method has swallowed the cancellation
+                    await steps_of(scope).end_with_failure(scope, asyncio.CancelledError())
+                elif scope.steps:
+                    await steps_of(scope).end_with_result(scope)
+                    steps_of(scope).raise_if_refused()
+            except _FAILURES as error:
+                if scope.steps:
+                    await steps_of(scope).end_with_failure(scope, error)
+                    if not task.is_cancelled and (refusal := steps_of(scope).refusal):
+                        raise refusal from None
+                raise
+            finally:
+                if scope.state:
+                    scope.state.method_context = None
+                steps = steps_of(scope) if scope.steps else None
+    except _FAILURES:
+        if steps:
+            steps.explain_failure()
+            await steps.wait_for_writes()
+        raise
+    if steps:
+        await steps.wait_for_writes()
+        await steps.report_unused()
+        raise_if_cancelled(task)  # the method may have swallowed the cancellation of a step
+    return output
+
+
 async def load_earlier_calls(task: Task) -> None:
     """Runs before the method, so that its calls needn't wait for the keys, and keep their order."""
-    task.earlier_calls = index_calls(await task.load_child_keys())
+    children = await task.load_child_keys()
+    task.earlier_calls = index_calls(children)
+    task.earlier_children = {(child.workflow.lower(), child.key): child for child in children}
     raise_if_cancelled(task)
 
 

@@ -55,6 +55,7 @@ from limpet._instances._hooks import (
     UserCode,
     load_earlier_calls,
     raise_if_cancelled,
+    run_with_steps,
 )
 from limpet._instances._leftovers import FREE_SECONDS, FindStale, Leftovers
 from limpet._instances._resource_pool import ResourcePool
@@ -298,8 +299,8 @@ class Instances:
             if task.has_children:
                 await load_earlier_calls(task)
             try:
-                with UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view):
-                    output = method.encode_result(await invoke(instance))
+                code = UserCode(self._class, task.key, task, is_hook=False, is_shared=True, view=view)
+                output = await run_with_steps(code, method, invoke, instance, contextlib.nullcontext())
             except BaseException as error:
                 if view:
                     view.end_shared_call(error)

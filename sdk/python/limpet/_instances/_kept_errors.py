@@ -1,118 +1,199 @@
-"""Keeps the errors that ordinary steps have raised to their method, and stores them when the method goes on.
+"""Keeps the errors that a method has got from its steps and calls, and stores them when the method goes on.
 
 A method that catches an error and then does something else has made a decision. A later attempt must get the error
-again: otherwise, the function could succeed this time, and both the step and its fallback would take effect. So the
-errors are stored before a step with another name begins, and before the method calls another key.
+again: otherwise, the function could succeed this time, and both the step and its fallback would take effect. So an
+error is *pending* at first, and is stored before a step with another name begins, and before the method calls another
+key. A step that the method has cancelled counts as an error. Unless the step is `independent`, its error is *kept*:
+it also outlives a failed attempt, and each execution of an outer function gets it.
 
 A loop that only retries one step has made no such decision, so it stores nothing. For the same reason, an inner step
-doesn't store the errors of its outer steps. The errors of inner steps matter only until their outer function ends.
+doesn't store the errors of its outer steps. The pending errors of inner steps end with their outer function.
 
-There is one exception: if a failed execution has stored or replayed an inner error, its own error is stored before the
-function runs again. Otherwise, a later attempt would get the card's error from the first execution, and pay with the
-wallet, although the second execution has charged the card.
+There is one exception: if a failed execution has stored or replayed an inner error that isn't kept, its own error is
+stored before the function runs again. Otherwise, a later attempt would get the card's error from the first execution,
+and pay with the wallet, although the second execution has charged the card.
+
+The failure of a call is stored in the same way. If a step's function has got it, and has ended, the step's own error
+decides what later attempts do. The failure then matters only if another execution of that function goes on.
 """
 
 import asyncio
-from collections import deque
-from collections.abc import Callable
+from collections import defaultdict, deque
+from collections.abc import Container
+from dataclasses import dataclass
 
-from limpet._base._step_name import outer_steps, quote_name
-from limpet._errors import StateError
-from limpet._task import StepRecord, Task
+from limpet._base._step_name import Identity, inner_prefix, outer_steps, quote_name
+from limpet._errors import STATE_LIMIT, Refusal, StateError
+from limpet._task import Scope, StepRecord, StepScope, StepStatus, Task
 
 MAX_ERRORS = 1000  # the limit of a node for one call
 MAX_ERROR_BYTES = 1 << 20  # of all these errors together
-_MAX_WARNINGS = 100
 
-# Accepts the name of a step, and reports whether the code goes on from that step's errors.
-IsPassed = Callable[[str], bool]
+
+@dataclass(eq=False)
+class PendingError:
+    record: StepRecord
+    parent: Scope  # the method or function that has got the error
+    problem: str = ""  # why it can't be stored
 
 
 class KeptErrors:
     def __init__(self, task: Task) -> None:
         self._task = task
-        self._records: dict[str, deque[StepRecord]] = {}  # by the name of the step
-        self._problems: dict[str, str] = {}  # why an error of the step can't be stored
-        self._with_inner_errors: set[str] = set()  # steps whose latest execution has stored or replayed an inner error
-        self._warned: set[str] = set()
-        self._storing = asyncio.Lock()
+        self._pending: dict[str, list[PendingError]] = {}  # by the name of the step, or the ID of the call's run
+        self._unwritten: deque[StepRecord] = deque()  # counts as stored, although a node hasn't confirmed it yet
+        self._stored: dict[Identity, list[StepRecord]] = {}  # in their order, without used errors that aren't kept
+        self._ended_calls: dict[str, list[PendingError]] = defaultdict(list)  # by the prefix of the ended function
+        self._with_calls: dict[Identity, PendingError] = {}  # the latest unstored errors of steps that have made calls
+        self._with_inner_errors: set[str] = (
+            set()
+        )  # steps whose latest execution has used an inner error that isn't kept
+        self._writing = asyncio.Lock()
         self._waiters = 0
 
-    def keep(self, record: StepRecord, problem: str) -> None:
-        """Adds an error. With a `problem`, the attempt warns about the error instead of storing it."""
-        records = self._records.setdefault(record.name, deque())
-        if len(records) >= MAX_ERRORS:
-            problem = f"a call can have only {MAX_ERRORS} errors: retry inside the function"
-        if problem:
-            self._problems.setdefault(record.name, problem)
+    # Stored errors
+
+    def add_stored(self, record: StepRecord) -> None:
+        self._stored.setdefault(record.identity, []).append(record)
+
+    def find_stored(self, parent: Scope, identity: Identity) -> StepRecord | None:
+        """Returns the next error of a step for this execution of its method or outer function."""
+        if identity not in self._stored:
+            return None
+        latest = parent.error_orders.get(identity, 0)
+        return next((record for record in self._stored[identity] if record.order > latest), None)
+
+    def use_stored(self, parent: Scope, used: StepRecord) -> None:
+        parent.error_orders[used.identity] = used.order
+        if not used.is_kept:
+            self.note_unkept(used.name)
+        # The execution that has ended with this error has consumed the earlier errors of its inner steps.
+        prefix = inner_prefix(used.identity)
+        for identity, records in self._stored.items():
+            if identity == used.identity or identity[0].startswith(prefix):
+                records[:] = [record for record in records if record.is_kept or record.order > used.order]
+
+    def note_unkept(self, name: str) -> None:
+        self._with_inner_errors.update(outer for outer, _ in outer_steps(name))
+
+    # Pending errors
+
+    def add(self, error: PendingError, *, has_made_calls: bool) -> None:
+        record = error.record
+        error.parent.error_orders[record.identity] = record.order
+        pending = self._pending.setdefault(record.name, [])
+        if len(pending) < MAX_ERRORS:
+            pending.append(error)
         else:
-            records.append(record)
+            pending[0].problem = f"a call can have only {MAX_ERRORS} errors"
+        if has_made_calls and isinstance(error.parent, StepScope):
+            self._with_calls[record.identity] = error
 
-    def drop(self, name: str) -> None:
-        """Forgets the errors of a step that has got its outcome."""
-        if name in self._records:
-            self._records.pop(name).clear()
-            self._problems.pop(name, None)
-
-    def drop_inside(self, prefix: str) -> None:
-        """Forgets the errors of the inner steps of a function that has ended."""
-        for name in [name for name in self._records if name.startswith(prefix)]:
-            self.drop(name)
+    def add_failed_call(self, parent: Scope, run_id: str, description: str) -> None:
+        record = StepRecord(run_id, 1, StepStatus.CALL_FAILED, error=description, order=1)
+        self._pending.setdefault(run_id, [PendingError(record, parent)])
 
     def begin_execution(self, name: str) -> None:
         self._with_inner_errors.discard(name)
 
-    def note_stored(self, name: str) -> None:
-        """Notes a stored error for the step's outer steps. Call it before the request, which can store it and fail."""
-        self._with_inner_errors.update(outer for outer, _ in outer_steps(name))
+    def end_execution(self, scope: StepScope) -> None:
+        for name in [name for name, errors in self._pending.items() if errors[0].parent is scope]:
+            if (errors := self._pending.pop(name))[0].record.status == StepStatus.CALL_FAILED:
+                self._ended_calls[scope.prefix] += errors
 
-    def passed_by_step(self, name: str) -> IsPassed:
-        """Selects the errors that must be stored before the function of a step begins."""
-        retried = {outer for outer, _ in outer_steps(name)}
-        return lambda other: other in self._with_inner_errors if other == name else other not in retried
+    def note_outcome(self, identity: Identity) -> None:
+        """Drops the pending errors of a step whose outcome has reached the method."""
+        self._pending.pop(identity[0], None)
+        self._with_calls.pop(identity, None)
+        if self._ended_calls:
+            self._ended_calls.pop(inner_prefix(identity), None)
 
-    def passed_by_call(self, prefix: str) -> IsPassed:
-        """Selects the errors that must be stored before a call. `prefix` belongs to the calling step, or is empty."""
-        retried = {outer for outer, _ in outer_steps(prefix)}
-        return lambda other: other not in retried
+    def has_pending(self, parent: Scope) -> bool:
+        return any(errors[0].parent is parent for errors in self._pending.values())
 
-    def must_wait(self, is_passed: IsPassed) -> bool:
-        """Reports whether a step or a call needs `store`. Calls must not overtake waiting calls."""
-        return bool(self._waiters) or any(map(is_passed, list(self._records)))
+    # Storing
 
-    async def store(self, is_passed: IsPassed) -> None:
-        """Stores the errors of the passed steps. Callers return in the order in which they have come."""
+    def pass_errors(self, path: str, *, is_step: bool) -> None:
+        """Selects the errors for `write`. `path` is the name of the step that begins, or the prefix of a call's step.
+
+        No step can begin in a method or function that has failed, so the inner steps of others don't pass its errors.
+        """
+        if not (self._pending or self._ended_calls):
+            return
+        outer = outer_steps(path)
+        retried = {name for name, _ in outer}
+        if is_step and path not in self._with_inner_errors:
+            retried.add(path)
+        for name, errors in list(self._pending.items()):
+            if name not in retried and not errors[0].parent.has_failed:
+                self._select(self._pending.pop(name))
+        for identity in outer:
+            self._select(self._ended_calls.pop(inner_prefix(identity), []))
+
+    def pass_callers(self, prefix: str) -> None:
+        """Selects the errors of the inner steps that have made calls, so that later attempts know each call's step."""
+        for identity, error in list(self._with_calls.items()):
+            if identity[0].startswith(prefix):
+                self._select([error])
+
+    def _select(self, errors: list[PendingError]) -> None:
+        for error in errors:
+            record = error.record
+            if error.problem:
+                raise refuse_error(record, error.problem)
+            self._with_calls.pop(record.identity, None)
+            self._unwritten.append(record)
+            if record.is_kept:
+                self.add_stored(record)
+            elif record.status != StepStatus.CALL_FAILED:
+                self.note_unkept(record.name)
+
+    @property
+    def is_settled(self) -> bool:
+        """Reports whether no error is pending or on its way to a node."""
+        return not (self._pending or self._ended_calls or self.must_write)
+
+    @property
+    def must_write(self) -> bool:
+        """Calls must not overtake the calls that wait for `write`."""
+        return bool(self._waiters or self._unwritten)
+
+    def has_unwritten_inside(self, identity: Identity) -> bool:
+        return any(record.name.startswith(inner_prefix(identity)) for record in self._unwritten)
+
+    async def write(self) -> None:
+        """Stores the selected errors. Callers return in the order in which they have come."""
         self._waiters += 1
         try:
-            async with self._storing:
-                for other in list(filter(is_passed, self._records)):
-                    await self._store_errors_of(other)
+            async with self._writing:
+                for _ in range(len(self._unwritten)):  # a parallel branch can add errors without end
+                    if self._task.is_cancelled:
+                        return
+                    try:
+                        await self._task.put_step(self._unwritten[0])
+                    except StateError as error:
+                        raise refuse_error(self._unwritten[0], str(error)) from None
+                    self._unwritten.popleft()
         finally:
             self._waiters -= 1
 
-    def warn(self, name: str, problem: str) -> None:
-        """Warns once for each step that its error isn't stored."""
-        if name not in self._warned and len(self._warned) < _MAX_WARNINGS:
-            self._warned.add(name)
-            self._task.warn(
-                f"the error of the step {quote_name(name)} isn't stored, in call {self._task.call_id}, so a later "
-                f"attempt runs its function again, and can take another path; {problem}"
-            )
+    def forget(self, names: Container[str]) -> None:
+        """Lets a failed attempt end the errors of these steps. Call `write` afterwards."""
+        for name, errors in self._pending.items():
+            for error in errors if name in names else ():
+                error.record = error.record._replace(is_kept=False)
+        for (name, _), records in self._stored.items():
+            if name in names:
+                self._unwritten += [record._replace(is_kept=False) for record in records if record.is_kept]
+                records[:] = [record for record in records if not record.is_kept]
+                self.note_unkept(name)
 
-    async def _store_errors_of(self, name: str) -> None:
-        records = self._records.get(name, deque())
-        for _ in range(len(records)):  # a parallel branch can add errors without end, or drop them
-            if not records or self._task.is_cancelled:
-                return
-            self.note_stored(name)
-            try:
-                await self._task.put_step(records[0])
-            except StateError as refusal:
-                self.warn(name, str(refusal))
-                records.clear()
-            if records:
-                records.popleft()
-        if problem := self._problems.pop(name, ""):
-            self.warn(name, problem)
-        if not self._records.get(name):
-            self._records.pop(name, None)
+
+def refuse_error(record: StepRecord, problem: str) -> Refusal:
+    is_call = record.status == StepStatus.CALL_FAILED
+    subject = f"the failure of the run {record.name}" if is_call else f"the error of the step {quote_name(record.name)}"
+    return Refusal(
+        f"{subject} can't be stored, so a later attempt could take another path: {problem}. "
+        "Catch errors inside the function of a step and return a value, or continue in another call",
+        STATE_LIMIT,
+    )

@@ -7,7 +7,15 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 from limpet._base import _options
 from limpet._base._step_name import MAX_DEPTH, outer_steps, quote_name
 from limpet._instances._step_function import call_function, find_result_type, is_generator
-from limpet._instances._steps import StepOptions, Steps, method_of, refuse_outlived, steps_of
+from limpet._instances._steps import (
+    StepOptions,
+    Steps,
+    check_handle,
+    method_of,
+    misused_handle,
+    refuse_outlived,
+    steps_of,
+)
 from limpet._state._step_type import step_type_of
 from limpet._task import Scope, StepScope, current_scope
 
@@ -79,12 +87,16 @@ async def step(
     isn't async runs in a thread. It can read the state, stream and call other keys, but can't change its own key.
 
     Steps are found by name, and a repeated name is counted. In a loop over different things, put their IDs into the
-    names. After an error, the step can run again. It also runs again if the worker dies before the result is stored;
-    pass `limpet.step_id()` to other services as an idempotency key. If the method catches the error and goes on to
-    another step or call, the attempt after a lost worker gets a copy of the error.
+    names. The function runs again if the worker dies before the result is stored; pass `limpet.step_id()` to other
+    services as an idempotency key.
+
+    If the function raises an error, the method gets a copy, and the worker's log has the original. Once another step or
+    call has begun, all later attempts get this copy too. With `independent`, a failed attempt forgets it instead. The
+    same holds for a step that the method has cancelled: a later attempt waits until it cancels the step again.
+    Using the name of a failed step again fails the call, unless `retry` says that it is the same work.
 
     With `at_most_once`, the function never runs again: later attempts get its result, its error, or `StepInterrupted`.
-    If the method fails while steps run, the attempt waits up to 10 seconds for them. Behind a queue that several calls
+    If the method ends while steps run, the attempt waits up to 10 seconds for them. Behind a queue that several calls
     share, use `limpet.current_call().step`.
 
     A step in the function is an inner step. Its name belongs to the outer step, and it keeps its outcome if the outer
@@ -107,7 +119,6 @@ async def step(
         _refuse_generator(name, function)
 
     async def take() -> Any:
-        await steps.producers.wait_before(parent, name)
         return await steps.take(parent, name, lambda: call_function(function, arguments), result_type, options)
 
     if isinstance(parent, StepScope) and asyncio.get_running_loop() is not steps.loop:
@@ -165,6 +176,8 @@ def find_place(name: str) -> tuple[Steps, Scope, str]:
         problem = f"in {scope.title} is too deep: up to {MAX_DEPTH} steps can be inside each other"
     else:
         name = scope.prefix + name if isinstance(scope, StepScope) else name
+        if misused_handle.get():
+            check_handle(scope, f"the step {quote_name(name)}")
         if not scope.is_open:
             raise refuse_outlived(name, scope)
         scope.note_current_task()

@@ -16,6 +16,7 @@ from pydantic import BaseModel
 from limpet._call import RemoteMethod
 from limpet._declare import signature_of
 from limpet._state._step_type import StepType, step_type_of
+from limpet._task import StepScope, current_scope
 from limpet._threads import finish, start_thread
 
 _types: weakref.WeakKeyDictionary[Callable[..., Any], StepType] = weakref.WeakKeyDictionary()
@@ -124,6 +125,7 @@ async def _iterate_in_thread(source: Iterable[Any], accept: Callable[[Any], bool
         await asyncio.shield(thread)
     except asyncio.CancelledError as cancellation:
         is_cancelled.set()
+        _note_cancellation()
         with contextlib.suppress(Exception, asyncio.CancelledError):
             await finish(thread)
         if not thread.cancelled() and not thread.exception() and thread.result():
@@ -145,8 +147,11 @@ async def call_function(function: Callable[..., Any], arguments: tuple[Any, ...]
         return await function(*arguments)
     thread = start_thread(functools.partial(function, *arguments))
     try:
-        result = await finish(thread)
+        result = await asyncio.shield(thread)
     except asyncio.CancelledError as cancellation:
+        _note_cancellation()
+        with contextlib.suppress(Exception, asyncio.CancelledError):
+            await finish(thread)
         if thread.cancelled() or thread.exception():
             raise
         if not inspect.isawaitable(result := thread.result()):
@@ -155,6 +160,12 @@ async def call_function(function: Callable[..., Any], arguments: tuple[Any, ...]
             result.close()  # otherwise, Python warns that it was never awaited
         raise
     return await result if inspect.isawaitable(result) else result
+
+
+def _note_cancellation() -> None:
+    """The method can go on while the thread of a cancelled step still runs."""
+    if isinstance(scope := current_scope(), StepScope) and scope.function_task and scope.function_task.cancelling():
+        scope.on_cancel()
 
 
 def _find_target(function: Any) -> Any:

@@ -46,10 +46,10 @@ class StepOrder:
         self._turn_loop: asyncio.AbstractEventLoop | None = None
         self._loading = 0
 
-    def add_stored(self, numbers: Iterable[float]) -> None:
+    def add_stored(self, numbers: Iterable[float], highest: int) -> None:
         self._stored = sorted(set(numbers))
         self._last_stored = max(self._stored, default=0)
-        self.highest = max(0, int(self._last_stored))
+        self.highest = max(self.highest, highest)
 
     def next_number(self) -> int:
         self.highest += 1

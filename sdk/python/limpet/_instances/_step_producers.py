@@ -11,9 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
-from limpet._base._step_name import quote_name
-from limpet._instances._failure import reason_of
-from limpet._task import Scope, Task
+from limpet._task import Scope
 
 # The tasks of the yielding steps whose functions have led to the current code, also through the handle of their method.
 enclosing_producers: ContextVar[tuple[object, ...]] = ContextVar("limpet_producers", default=())
@@ -27,8 +25,14 @@ class Producer:
     name: str
     task: asyncio.Task[Any]
     consumer: asyncio.Task[Any] | None = None  # the task that has last asked for an item
+    known_cancellations: int = 0  # of the consumer, when it last asked for an item
     is_left: bool = False  # true once the iterator is closed or dropped
     call_line: asyncio.Lock = field(default_factory=asyncio.Lock)  # keeps the order of the calls that wait for it
+
+    def is_cancelling(self) -> bool:
+        """Reports whether the step or its consumer is being cancelled. The consumer passes that on only later."""
+        consumer = None if self.is_left or self.consumer is asyncio.current_task() else self.consumer
+        return bool(self.task.cancelling() or (consumer and consumer.cancelling() > self.known_cancellations))
 
     def cancel(self) -> None:
         if not self.task.cancelling():
@@ -36,21 +40,20 @@ class Producer:
 
 
 class Producers:
-    def __init__(self, task: Task) -> None:
-        self._task = task
+    def __init__(self) -> None:
         self._open: dict[Producer, None] = {}  # until the loop has seen the end, or other code has waited for it
         self._awaited_by_calls: list[Producer] = []  # has one entry for each call that waits
 
-    def start(self, parent: Scope, name: str, take: Callable[[], Awaitable[object]]) -> Producer:
+    def start(self, parent: Scope, name: str, take: Callable[[Callable[[], object]], Awaitable[object]]) -> Producer:
+        """`take` gets the function `Producer.is_cancelling`."""
+
         async def produce() -> None:
             enclosing_producers.set((*enclosing_producers.get(), asyncio.current_task()))
-            await take()
+            await take(producer.is_cancelling)
 
         def end(task: asyncio.Task[None]) -> None:
             if task.cancelled() or not task.exception():
                 self.forget(producer)
-            elif producer.is_left:
-                self._warn_of_lost_error(producer)
 
         producer = Producer(parent, name, asyncio.create_task(produce()))
         self._open[producer] = None
@@ -62,7 +65,6 @@ class Producers:
 
     def leave(self, producer: Producer) -> None:
         producer.is_left = True
-        self._warn_of_lost_error(producer)
 
     async def wait_before(self, parent: Scope, name: str) -> None:
         """Waits for the yielding steps that precede a new step. A function never waits for its own step."""
@@ -93,24 +95,21 @@ class Producers:
             finally:
                 self._awaited_by_calls.remove(producer)
 
-    async def finish(self, parent: Scope) -> None:
-        """Waits for the steps of a method or function that has ended. After a cancellation, call `cancel`."""
+    async def finish(self, parent: Scope) -> BaseException | None:
+        """Waits for the steps of a method or function that has ended, and returns the first error that no loop has got.
+
+        After a cancellation, call `cancel`.
+        """
+        lost_error = None
         while producers := [one for one in self._open if one.parent is parent]:
             await asyncio.wait([one.task for one in producers])
             for producer in producers:
-                self._warn_of_lost_error(producer)
+                if producer in self._open and not (producer.task.cancelled() or producer.task.cancelling()):
+                    lost_error = lost_error or producer.task.exception()
                 self.forget(producer)
+        return lost_error
 
     def cancel(self, parent: Scope) -> None:
         for producer in self._open:
             if producer.parent is parent:
                 producer.cancel()
-
-    def _warn_of_lost_error(self, producer: Producer) -> None:
-        task = producer.task
-        if producer in self._open and task.done() and not task.cancelled() and (error := task.exception()):
-            self.forget(producer)
-            self._task.warn(
-                f"the yielding step {quote_name(producer.name)} has failed, in call {self._task.call_id}, "
-                f"but its loop was left, so nobody gets the error: {reason_of(error):.1000}"
-            )

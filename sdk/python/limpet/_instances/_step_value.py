@@ -1,13 +1,13 @@
 """Turns the value of a step into its record and back, and explains why that fails."""
 
 import json
-import shlex
 from collections.abc import AsyncIterable
 from typing import Any
 
-from limpet._base._step_name import quote_name, split_name
+from limpet._base._step_name import quote_name
 from limpet._base._values import find_iterator
 from limpet._errors import BAD_STATE, STATE_LIMIT, StateError
+from limpet._instances._advice import forget_step_command
 from limpet._instances._step_error import read_code, read_items, rebuild_error
 from limpet._instances._step_items import StepItems
 from limpet._state._read_back import without_type_advice
@@ -93,16 +93,20 @@ def read_record(record: StepRecord, result_type: ResultType, method: Scope) -> A
             return None if isinstance(result_type, StepItems) else result_type.decode(record.value)
         except StateError as error:
             raise _describe_misfit(record, error, method) from None
-    stored = rebuild_error(record.value, record.error)
     if record.status == StepStatus.UNSTORABLE:
         raise StateError(
-            f"{stored}; the function has run in an earlier attempt, and runs again only after you have removed this "
-            f"error with `{_forget_command(record, method)}`",
+            f"{rebuild_error(record.value, record.error)}; the function has run in an earlier attempt, and runs again "
+            f"only after you have removed this error with `{forget_step_command(record.identity, method)}`",
             STATE_LIMIT if read_code(record.value) == STATE_LIMIT else BAD_STATE,
         )
-    note = f"stored error of the step {quote_name(record.name)} from an earlier attempt; its function didn't run again"
-    vars(stored)["__notes__"] = [note]  # add_note fails for a frozen dataclass
-    raise stored
+    raise copy_error(record)
+
+
+def copy_error(record: StepRecord) -> Exception:
+    copy = rebuild_error(record.value, record.error)
+    note = f"This is the copy of the error of the step {quote_name(record.name)}. The worker's log has the original."
+    vars(copy)["__notes__"] = [note]  # add_note fails for a frozen dataclass
+    return copy
 
 
 def replay_items(record: StepRecord, items: StepItems, method: Scope) -> None:
@@ -121,7 +125,8 @@ def replay_items(record: StepRecord, items: StepItems, method: Scope) -> None:
 def _describe_misfit(record: StepRecord, error: StateError, method: Scope) -> StateError:
     return StateError(
         f"the stored value of the step {quote_name(record.name)} doesn't fit its type: {error}; let the type read the "
-        f"earlier value, or remove the step with `{_forget_command(record, method)}`: then its function runs again"
+        f"earlier value, or remove the step with `{forget_step_command(record.identity, method)}`: "
+        "then its function runs again"
     )
 
 
@@ -129,17 +134,6 @@ def advise_to_forget(error: StateError, record: StepRecord, method: Scope) -> St
     """Returns the error for the attempt that has stored it in the place of a result."""
     return StateError(
         f"{error}; the function has run, so later attempts get this error until you remove it with "
-        f"`{_forget_command(record, method)}`",
+        f"`{forget_step_command(record.identity, method)}`",
         error.code,
     )
-
-
-def _forget_command(record: StepRecord, method: Scope) -> str:
-    """A worker doesn't know the name of the timer that has made its call."""
-    task, key = method.task, shlex.quote(f"{method.cls.name}/{method.key}")
-    assert task
-    outer, own = split_name(record.name)
-    step = " --in ".join(map(shlex.quote, [own, *outer]))
-    call = f"--key {key} --timer TIMER" if task.is_timer else f"--run {task.run_id}"
-    count = f" --count {record.number}" if record.number > 1 else ""
-    return f"limpet step forget {step} {call}{count}"

@@ -2,15 +2,17 @@
 
 A step is identified by its name and a count. Each attempt counts from 1, and only a stored outcome advances the count.
 
-    load the call's steps --> stored error ----------------------------------------------------+
-    (at the first step)   --> stored outcome --> stream its chunks again ----------------------+--> wait for the turn
+    load the call's steps --> stored cancellation --> wait until the method cancels the step again
+                          --> stored error ----------------------------------------------------+
+                          --> stored outcome --> stream its chunks again ----------------------+--> wait for the turn
                           --> stored start (StepInterrupted) ----------------------------------+    --> return or raise
-                          --> nothing --> store the kept errors of other steps                 |
+                          --> nothing --> store the pending errors of other steps              |
                                           --> check the attempt, or store the start --> run --> store
 
 The function runs in a `StepScope`, which gives it a copy of the state, records its chunks, and numbers its calls apart
 from the method's calls. Only the current attempt can load or store; an older attempt is cancelled when it tries.
-`_step_order` explains the turns, and `_kept_errors` the errors of ordinary steps.
+`_step_order` explains the turns, `_kept_errors` the errors and cancellations, and `_unasked` the check before a step
+with `at_most_once`. Each attempt gets the copy of an error, so that the first one behaves like the later ones.
 
 An inner step follows the same path under a longer name; see `_step_name`. Its *parent* is one execution of the outer
 function instead of the method. Each execution counts from 1, so the attempt keeps inner outcomes like stored ones,
@@ -19,29 +21,45 @@ until their outer step has an outcome. A yielding step follows it in a task of i
 A function that has returned has taken effect, so its result is never thrown away:
 
 * A method can cancel a step, for example with `asyncio.timeout`, after the function has ended, or although the function
-  goes on. The outcome is then pending: a background task stores it, and the next use of the step's name returns it.
-* An attempt can fail, time out or be cancelled while steps run. It then accepts no new steps, and waits for the running
-  ones while it still has its key. If the attempt is over in the cluster, it sends their results as late results.
+  goes on. The outcome is then pending: a background task stores it, and the next use with `retry` returns it.
+* A method can return, fail, time out or be cancelled while steps run. It then accepts no new steps, and waits for the
+  running ones while it still has its key. If the attempt is over in the cluster, it sends their results late.
 * If a result can't be stored, the error about that is stored in its place.
+
+A `Refusal` is the exception. It fails the call, no further step or call begins, and a function that has got it stores
+nothing, because its outcome would outlive the cure.
 """
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import json
+import operator
 import time
 import uuid
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
-from limpet._base import _log
-from limpet._base._step_name import Identity, inner_prefix, outer_steps, quote_name, split_name
+from limpet._base._lines import Lines
+from limpet._base._stack import stack_of
+from limpet._base._step_name import Identity, inner_prefix, make_step_id, outer_steps, quote_name, split_name
 from limpet._base._values import dump_compactly
-from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, StateError, StepInterrupted
-from limpet._instances._kept_errors import MAX_ERROR_BYTES, KeptErrors
-from limpet._instances._step_error import COPY_ADVICE, Children, add_items, encode_error, read_children
+from limpet._errors import (
+    STATE_LIMIT,
+    STEP_REFUSED,
+    ClusterError,
+    NonRetryableError,
+    Refusal,
+    StateError,
+    StepInterrupted,
+)
+from limpet._instances._advice import StoredAnswers, forget_step_command
+from limpet._instances._failure import reason_of
+from limpet._instances._kept_errors import MAX_ERROR_BYTES, KeptErrors, PendingError, refuse_error
+from limpet._instances._step_error import Children, add_items, encode_error, read_children
 from limpet._instances._step_function import ReturnedAfterCancel
 from limpet._instances._step_items import StepItems
 from limpet._instances._step_order import Place, StepOrder
@@ -50,23 +68,30 @@ from limpet._instances._step_value import (
     MAX_VALUE_BYTES,
     ResultType,
     advise_to_forget,
+    copy_error,
     encode_value,
     find_room,
     read_record,
     replay_items,
 )
-from limpet._task import Scope, StepRecord, StepScope, StepStatus, current_scope, enter_step, record_chunk
+from limpet._instances._unasked import Unasked
+from limpet._task import Scope, StepRecord, StepScope, StepStatus, enter_step, record_chunk
 
 MAX_STEPS = 10_000
 _MAX_UNUSED_STEPS = 1000  # in a report to a node
-_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused, refused or cancelled steps
+_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused, refused, cancelled or failed steps
 # A function runs only if the cluster has confirmed the attempt within this time.
 _CONFIRMED_SECONDS = 0.5
 # How long an attempt that ends waits for its running steps, and then for their writes.
 _GRACE_SECONDS = 10
 # The same, after a stopping worker has cancelled the attempt. The worker must still have time to close the instance.
 _STOP_GRACE_SECONDS = 1
-_ITEMS_PROBLEM = "its items are too large to be stored with it: catch the error inside the step's function"
+_MAX_LOGGED_CHARACTERS = 32 << 10  # of one original error
+_CANCEL_POLL_SECONDS = 0.01  # asyncio doesn't report that a task has taken a cancellation back
+_ITEMS_PROBLEM = "its items are too large to be stored with it"
+
+# The step in whose function, or through whose handle, the current code has used a handle that it must not use.
+misused_handle: ContextVar[StepScope | None] = ContextVar("limpet_misused_handle", default=None)
 
 
 class StepOptions(NamedTuple):
@@ -76,7 +101,11 @@ class StepOptions(NamedTuple):
 
 
 async def forget_errors(parent: Scope, names: Iterable[str]) -> None:
-    """Lets the cluster forget the errors of steps when the attempt fails. So far, it forgets all errors then."""
+    """Makes the errors of some steps of a method or function `independent`, so that a retry runs these steps again."""
+    if isinstance(steps := method_of(parent).steps, Steps):
+        steps.errors.forget({(parent.prefix if isinstance(parent, StepScope) else "") + name for name in names})
+        with steps.noting_refusal(parent, checks_first=False):
+            await steps.errors.write()
 
 
 def method_of(scope: Scope) -> Scope:
@@ -95,8 +124,13 @@ def _count_at_most_once(scope: Scope) -> None:
         _count_at_most_once(scope.parent)
 
 
-def refuse_outlived(name: str, parent: Scope) -> RuntimeError:
-    """Returns the error for a step whose method or outer function has failed or ended."""
+def refuse_outlived(name: str, parent: Scope) -> Exception:
+    """Returns the error for a step whose method or outer function has failed or ended.
+
+    After a failure, parallel branches often reach their next steps, so only a function that has returned is a fault.
+    """
+    if isinstance(parent, StepScope) and parent.has_returned and not parent.has_failed and parent.method.is_open:
+        return steps_of(parent.method).note_refusal(parent.method, Refusal(str(outlived(name, parent)), STEP_REFUSED))
     _warn_of_refusal(name, parent)
     return outlived(name, parent)
 
@@ -131,48 +165,59 @@ def _warn_of_refusal(name: str, parent: Scope) -> None:
     task.warn(f"the step {quote_name(name)} didn't run, because {reason}")
 
 
-def prepare_call() -> Awaitable[None] | None:
-    """Returns the work that the current code must await before it sends a call to another key, if there is any."""
-    if not (scope := current_scope()) or not scope.is_open or not isinstance(steps := method_of(scope).steps, Steps):
-        return None
-    return steps.prepare_call(scope)
+def check_handle(scope: Scope, title: str) -> None:
+    """Refuses a step or call that has come through a handle which would hide it from a later attempt."""
+    step = misused_handle.get()
+    if step is None or not step.method.is_open or step.method is not method_of(scope):
+        return
+    if step is scope:
+        problem = f"the handle of the step {step.title}, whose function has returned: take the handle in the method"
+    elif step.is_open and not is_inside(scope, step):
+        problem = f"a handle from outside of the step {step.title}: take the handle inside the step's function"
+    else:
+        return
+    text = f"{title} would be skipped or repeated in a later attempt, because it uses {problem}"
+    raise steps_of(step.method).note_refusal(step, Refusal(text, STEP_REFUSED))
 
 
-@dataclass
+def is_inside(scope: Scope, outer: Scope) -> bool:
+    """Reports whether a scope is `outer`, or belongs to one of its steps."""
+    return scope is outer or (isinstance(scope, StepScope) and is_inside(scope.parent, outer))
+
+
+@dataclass(eq=False)
 class _RunningStep:
     parent: Scope
     name: str
     result_type: ResultType
-    is_once: bool
+    options: StepOptions
     caller: asyncio.Task[Any] | None = field(default_factory=asyncio.current_task)
     ended: asyncio.Future[None] = field(default_factory=asyncio.Future)
     place: Place | None = None  # set as soon as the step has a result or an error
+    cancellation: PendingError | None = None
+    repeated_cancellation: asyncio.Future[None] | None = None  # set if an earlier attempt has cancelled the step
+
+    @property
+    def identity(self) -> Identity:
+        """Is valid until the step has its outcome."""
+        return self.name, self.parent.step_counts.get(self.name, 0) + 1
 
     @property
     def is_cancelled(self) -> bool:
         return bool(self.caller and self.caller.cancelling())
 
-    @property
-    def waits_for_turn(self) -> bool:
-        return bool(self.place and self.place.waiter)
-
 
 @dataclass
 class _Ending:
-    """How one execution of a function has ended. `result` is the value or the error that the record describes."""
+    """How one execution of a function has ended. `result` is its value, or the reason why that can't be stored."""
 
     record: StepRecord
     result: Any
     is_once: bool
     problem: str = ""  # why the error of an ordinary step can't be stored
     needs_write: bool = True
-    has_stored_error: bool = False  # true once a node has the error about a result that can't be stored
     earlier: StepRecord | None = None  # the outcome that a node had already
     write: asyncio.Task[None] | None = field(default=None, repr=False)  # only while it is pending
-
-    @property
-    def identity(self) -> Identity:
-        return self.record.name, self.record.number
 
 
 class Steps:
@@ -182,90 +227,233 @@ class Steps:
         assert method.task
         self._method, self._task = method, method.task
         self.loop = method.owner.get_loop() if method.owner else asyncio.get_running_loop()
-        self.producers = Producers(self._task)
+        self.producers = Producers()
+        self.errors = KeptErrors(self._task)
+        self.unasked = Unasked(method)
+        self.answers = StoredAnswers(method)
+        self.call_lines = Lines()  # for the calls that wait before they begin, by the called key
+        self.refusal: Refusal | None = None
         self._call_id = uuid.UUID(self._task.call_id)
         self._requested: dict[str, int] = {}  # the highest count that the method has asked for, by name
         self._running: dict[str, _RunningStep] = {}
         self._running_by_parent: dict[int, dict[str, _RunningStep]] = {}  # by the `id` of the scope
+        # Each function reports whether somebody is cancelling the task of a running step.
+        self._cancel_checks: dict[_RunningStep, Callable[[], object]] = {}
         self._order = StepOrder()
-        self._kept_errors = KeptErrors(self._task)
-        # What earlier attempts have stored, and this attempt hasn't used. Each record has its number in the order.
+        # The outcomes of earlier attempts that this attempt hasn't used. Each record has its number in the order.
         self._records: dict[Identity, tuple[float, StepRecord]] = {}
-        self._errors: dict[Identity, deque[tuple[float, StepRecord]]] = {}
         self._earlier_steps: dict[Identity, None] = {}  # all steps of earlier attempts that may have taken effect
-        self._replayed: set[Identity] = set()  # the steps that were answered without their function
         self._inner_outcomes: dict[str, set[Identity]] = {}  # that `_records` keeps, by the prefix of their outer step
         self._pending: dict[Identity, _Ending] = {}
         self._writes: list[asyncio.Task[None]] = []  # store the pending outcomes
         self._occupied: set[Identity] = set()  # all steps that count for the limit
         self._children: dict[Identity, Children] = {}  # the calls of functions that have left no outcome
+        self._once_methods: dict[str, bool] = {}  # by workflow
         self._confirmed_at: float | None = None  # when the latest successful request was sent; None before the load
         self._asking = asyncio.Lock()
-        self._interruptions = 0  # the warnings about functions that the end of the attempt has cancelled
+        self._warnings: dict[str, int] = {}  # how many the attempt has logged, by their kind
+
+    async def load(self) -> None:
+        """Runs before a method whose call has stored steps. So no timeout around a step can hide its stored outcome."""
+        await self._confirm()
 
     async def take(
-        self, parent: Scope, name: str, run: Callable[[], Awaitable[Any]], result_type: ResultType, options: StepOptions
+        self,
+        parent: Scope,
+        name: str,
+        run: Callable[[], Awaitable[Any]],
+        result_type: ResultType,
+        options: StepOptions,
+        is_cancelling: Callable[[], object] | None = None,
     ) -> Any:
-        """Runs in the scope `parent`."""
-        is_once = options.at_most_once
-        # A step that only waits for its turn is no longer running, as far as the method can know. Neither is a step
-        # that has outlived an earlier execution of the outer function.
-        while (previous := self._running.get(name)) and (previous.place or previous.parent is not parent):
-            await asyncio.wait([previous.ended])
-        step = _RunningStep(parent, name, result_type, is_once)
-        await self._refuse_if_ending(step)
+        """Runs in the scope `parent`. `is_cancelling` reports that the current task is about to be cancelled."""
+        step = _RunningStep(parent, name, result_type, options)
+        try:
+            await self._wait_for_earlier_steps(step)
+            self._admit(step)
+            if step.caller and not step.caller.cancelling():
+                self._cancel_checks[step] = is_cancelling or step.caller.cancelling
+            try:
+                return await self._answer(step, run)
+            except BaseException as error:
+                self._note_failure(step, error)
+                raise
+            finally:
+                self._dismiss(step)
+        except Refusal as refusal:
+            self.note_refusal(parent, refusal)
+            raise
+
+    async def _wait_for_earlier_steps(self, step: _RunningStep) -> None:
+        try:
+            if not isinstance(step.result_type, StepItems):  # its consumer has waited already
+                await self.producers.wait_before(step.parent, step.name)
+            # A step that only waits for its turn is no longer running, as far as the method can know. Neither is a step
+            # that has outlived an earlier execution of the outer function.
+            while (previous := self._running.get(step.name)) and (previous.place or previous.parent is not step.parent):
+                await asyncio.wait([previous.ended])
+        except asyncio.CancelledError as cancellation:
+            if step.name not in self._running:
+                self._note_failure(step, cancellation)
+            raise
+        await self._refuse_if_ending(step, is_new=True)
+
+    def _admit(self, step: _RunningStep) -> None:
+        parent, name, own = step.parent, step.name, split_name(step.name)[1]
         if name in self._running:
             raise RuntimeError(
                 f"the step {quote_name(name)} is already running: give parallel steps different names, "
-                f"such as {split_name(name)[1] + ':ID'!r}. To retry a step, wait until it has ended, "
+                f"such as {own + ':ID'!r}. To retry a step, wait until it has ended, "
                 "because another name gets another ID"
             )
-        siblings = self._running_by_parent.setdefault(id(parent), {})
-        self._running[name] = siblings[name] = step
-        count = parent.step_counts.get(name, 0) + 1
-        self._requested[name] = max(count, self._requested.get(name, 0))
-        identity = name, count
-        if is_once:
+        if (was_once := parent.failed_steps.get(name)) is not None and (was_once or not step.options.retry):
+            same_work = (
+                "A step with at_most_once never runs again, not even with retry=True: check whether it took effect"
+            )
+            if not was_once:
+                same_work = "If this is the same work, pass retry=True, and the step keeps its ID"
+            raise Refusal(
+                f"the step {quote_name(name)} has failed, and its name is used again. {same_work}. "
+                f"If this is other work, put an ID into the name, as in {own + ':ID'!r}",
+                STEP_REFUSED,
+            )
+        self._running[name] = self._running_by_parent.setdefault(id(parent), {})[name] = step
+        self._requested[name] = max(step.identity[1], self._requested.get(name, 0))
+        if step.options.at_most_once:
             _count_at_most_once(parent)
+
+    def _dismiss(self, step: _RunningStep) -> None:
+        if step.place:
+            self._order.leave(step.place)
+        siblings = self._running_by_parent[id(step.parent)]
+        del siblings[step.name], self._running[step.name]
+        if not siblings:
+            del self._running_by_parent[id(step.parent)]
+        self._cancel_checks.pop(step, None)
+        step.ended.set_result(None)
+
+    async def _answer(self, step: _RunningStep, run: Callable[[], Awaitable[Any]]) -> Any:
+        if self._confirmed_at is None:
+            await self._wait_for_load(step)
+        self.unasked.note_step(identity := step.identity)
+        if error := self.errors.find_stored(step.parent, identity):
+            return await self._replay_error(step, error)
+        if identity in self._pending:
+            return await self._deliver(step, self._pending.pop(identity), is_pending=True)
+        if identity in self._records:
+            return await self._replay(step, *self._records[identity])
+        return await self._execute(step, identity, run)
+
+    # Refusals
+
+    def note_refusal(self, scope: Scope, refusal: Refusal) -> Refusal:
+        self.refusal, scope.was_refused = self.refusal or refusal, True
+        return refusal
+
+    def raise_if_refused(self) -> None:
+        if self.refusal:
+            raise Refusal(str(self.refusal), self.refusal.code)
+
+    @contextlib.contextmanager
+    def noting_refusal(self, scope: Scope, *, checks_first: bool = True) -> Iterator[None]:
         try:
-            if self._confirmed_at is None:
-                await self._wait_for_load(step)
-            if identity in self._pending:
-                return await self._deliver(step, self._pending.pop(identity), is_pending=True)
-            if errors := self._errors.get(identity):
-                return await self._replay_error(step, errors)
-            if identity in self._records:
-                return await self._replay(step, *self._records[identity])
-            return await self._execute(step, identity, run)
-        finally:
-            if step.place:
-                self._order.leave(step.place)
-            del siblings[name]
-            if not siblings:
-                del self._running_by_parent[id(parent)]
-            self._running.pop(name).ended.set_result(None)
+            if checks_first:
+                self.raise_if_refused()
+            yield
+        except Refusal as refusal:
+            self.note_refusal(scope, refusal)
+            raise
 
-    def prepare_call(self, parent: Scope) -> Awaitable[None] | None:
-        """Waits for the yielding steps whose loops were left, and stores the errors that the call goes on from.
+    async def is_at_most_once(self, workflow: str) -> bool:
+        if workflow not in self._once_methods:
+            self._once_methods[workflow] = await self._task.is_at_most_once(workflow)
+        return self._once_methods[workflow]
 
-        In a step, these are all errors except those of that step and its outer steps, which the call may retry.
+    # Errors and cancellations
+
+    @property
+    def is_settled(self) -> bool:
+        """Reports whether a step or call can begin without `store_passed_errors`."""
+        return self.errors.is_settled and not any(map(operator.call, self._cancel_checks.values()))
+
+    async def store_passed_errors(self, path: str, *, is_step: bool) -> None:
+        """Runs before a step or call begins; see `KeptErrors.pass_errors`."""
+        await self._wait_for_cancelled_steps(path)
+        self.errors.pass_errors(path, is_step=is_step)
+        if self.errors.must_write:
+            await self.errors.write()
+
+    async def _wait_for_cancelled_steps(self, path: str) -> None:
+        """A method can cancel a task, and go on before the task's step has noticed it.
+
+        A timeout inside a step's function looks the same at first, so only the end of the step tells them apart.
         """
-        is_passed = self._kept_errors.passed_by_call(parent.prefix if isinstance(parent, StepScope) else "")
-        producers = self.producers.find_before_call(parent)
-        if self._task.is_cancelled or not (producers or self._kept_errors.must_wait(is_passed)):
-            return None
+        own, deadline = {path, *(name for name, _ in outer_steps(path))}, self.loop.time() + _GRACE_SECONDS
+        while steps := [step for step, check in self._cancel_checks.items() if check() and step.name not in own]:
+            if self.loop.time() >= deadline:
+                for step in steps:
+                    self._note_cancellation(step)
+                return
+            await asyncio.wait([step.ended for step in steps], timeout=_CANCEL_POLL_SECONDS)
 
-        async def store() -> None:
-            await self.producers.wait_in_line(producers)
-            await self._kept_errors.store(is_passed)
-            if self._task.is_cancelled:
-                raise asyncio.CancelledError
+    def _note_failure(self, step: _RunningStep, error: BaseException) -> None:
+        step.parent.failed_steps[step.name] = step.options.at_most_once or step.parent.failed_steps.get(
+            step.name, False
+        )
+        if isinstance(error, asyncio.CancelledError) and step.is_cancelled:
+            self._note_cancellation(step)
 
-        if asyncio.get_running_loop() is self.loop:
-            return store()
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(store(), self.loop))  # for `limpet.blocking`
+    def _note_cancellation(self, step: _RunningStep) -> None:
+        """Notes that the method has cancelled a step. A second call adds the step's latest calls and items."""
+        parent, identity = step.parent, step.identity
+        self._cancel_checks.pop(step, None)
+        if self._task.is_cancelled or parent.has_failed or not parent.is_open:
+            return
+        if not step.cancellation and (stored := self.errors.find_stored(parent, identity)):
+            if stored.status == StepStatus.CANCELLED:  # a step that has lost a race leaves other errors to its next use
+                self._use_stored_error(step, stored)
+            return
+        order = step.cancellation.record.order if step.cancellation else self._order.next_number()
+        record = StepRecord(*identity, StepStatus.CANCELLED, order=order, is_kept=not step.options.independent)
+        ending = self._end_with_error(
+            record, asyncio.CancelledError("the method has cancelled the step"), step.result_type
+        )
+        if step.cancellation:
+            is_kept = step.cancellation.record.is_kept
+            step.cancellation.record, step.cancellation.problem = (
+                ending.record._replace(is_kept=is_kept),
+                ending.problem,
+            )
+        else:
+            step.cancellation = self._add_error(step, ending)
+
+    def _add_error(self, step: _RunningStep, ending: _Ending) -> PendingError:
+        error = PendingError(ending.record, step.parent, ending.problem)
+        self.errors.add(error, has_made_calls=ending.record.identity in self._children)
+        return error
+
+    def _warn(self, kind: str, describe: Callable[[], str], *, is_for_call: bool = True) -> None:
+        self._warnings[kind] = count = self._warnings.get(kind, 0) + 1
+        if count <= _MAX_NAMED_STEPS and not self._task.is_abandoned:
+            self._task.warn(describe(), is_for_call=is_for_call)
 
     # The end of the method, or of an outer function. Its scope must still be open.
+
+    async def end_with_result(self, parent: Scope) -> None:
+        """Waits for the running steps. It raises the error of a yielding step whose loop was left."""
+        lost_error = await self.producers.finish(parent)
+        parent.has_returned = True
+        if id(parent) in self._running_by_parent:
+            await self._wait_for_steps(parent)
+            if (running := self._running_in(parent)) and not self._task.is_cancelled:
+                owner = "method" if parent is self._method else "function"
+                self._task.warn(
+                    f"a {owner} has returned, and its step {quote_name(running[0].name)} still runs after "
+                    f"{_GRACE_SECONDS} s, in call {self._call_id}, so the step's outcome isn't stored: "
+                    f"await the step before the {owner} returns"
+                )
+        if lost_error:
+            raise lost_error
 
     async def end_with_failure(self, parent: Scope, error: BaseException) -> None:
         """Lets the running steps of a failed or cancelled method or function store their outcomes."""
@@ -274,10 +462,20 @@ class Steps:
         parent.has_failed = True
         try:
             if not isinstance(error, asyncio.CancelledError) and not self._task.is_cancelled:
+                self._end_repeated_cancellations(parent)
                 await self.producers.finish(parent)
         finally:
             self.producers.cancel(parent)
-            await self._wait_briefly([step.ended for step in self._running_in(parent)])
+            await self._wait_for_steps(parent)
+
+    async def _wait_for_steps(self, parent: Scope) -> None:
+        self._end_repeated_cancellations(parent)
+        await self._wait_briefly([step.ended for step in self._running_in(parent)])
+
+    def _end_repeated_cancellations(self, parent: Scope) -> None:
+        for step in self._running_in(parent):
+            if step.repeated_cancellation:
+                step.repeated_cancellation.cancel()
 
     async def wait_for_writes(self) -> None:
         """Waits for the pending outcomes. They must arrive before the key's next attempt loads its steps."""
@@ -287,15 +485,11 @@ class Steps:
             for write in self._writes:
                 write.cancel()
 
-    def warn_if_running(self, parent: Scope) -> None:
-        """Logs one warning if a method or function has returned before a step that it hasn't cancelled."""
-        names = [step.name for step in self._running_in(parent) if not (step.is_cancelled or step.waits_for_turn)]
-        if names and not self._task.is_cancelled:
-            owner = "method" if parent is self._method else "function"
-            _log.warning(
-                f"a {owner} has returned while its step {quote_name(names[0])} is running, in call {self._call_id}, "
-                f"so the step's outcome isn't stored: await the step before the {owner} returns"
-            )
+    def explain_failure(self) -> None:
+        """Names the stored answers that a failed attempt has got, because all later attempts get them too."""
+        if not self._task.is_abandoned and (advice := self.answers.explain()):
+            self._task.advice = advice
+            self._task.warn(f"an attempt of the call {self._call_id} has ended without a result. {advice}")
 
     def _running_in(self, parent: Scope) -> list[_RunningStep]:
         return list(self._running_by_parent.get(id(parent), {}).values())
@@ -303,12 +497,10 @@ class Steps:
     async def report_unused(self) -> None:
         """Reports the steps of earlier attempts that the method hasn't requested. A failure doesn't fail the call."""
         with contextlib.suppress(ClusterError, NonRetryableError):
-            if self._confirmed_at is None:
-                await self._confirm()
             unused = [
                 (name, count)
                 for name, count in self._earlier_steps
-                if count > self._requested.get(name, 0) and self._replayed.isdisjoint(outer_steps(name))
+                if count > self._requested.get(name, 0) and self.unasked.answered.isdisjoint(outer_steps(name))
             ]
             if not unused or self._task.is_cancelled:
                 return
@@ -339,10 +531,10 @@ class Steps:
 
     async def _replay(self, step: _RunningStep, number: float, record: StepRecord) -> Any:
         step.place = self._order.line_up(number)
-        identity = record.name, record.number
-        self._replayed.add(identity)
+        self.unasked.note_answer(identity := record.identity)
         if record.status == StepStatus.STARTED:
             await self._wait_for_turn(step)
+            step.parent.failed_steps[step.name] = True
             outer, own = split_name(step.name)
             raise StepInterrupted(own, self._id_of(identity), *([quote_name(step.name)] if outer else []))
         unsent = step.parent.unsent_chunks
@@ -352,6 +544,8 @@ class Steps:
             await self._stream_again(step.parent, chunk)
         await self._wait_for_turn(step)
         self._advance(step, number, record)
+        if record.status == StepStatus.FAILED:
+            self.answers.errors[identity] = True
         return read_record(record, step.result_type, self._method)
 
     async def _stream_again(self, parent: Scope, chunk: Any) -> None:
@@ -362,29 +556,56 @@ class Steps:
             record_chunk(parent, encoded := dump_compactly(chunk))
             await self._task.stream(*((chunk, False) if isinstance(chunk, str) else (encoded, True)))
 
-    async def _replay_error(self, step: _RunningStep, errors: deque[tuple[float, StepRecord]]) -> Any:
-        number, record = errors[0]
-        identity = record.name, record.number
-        step.place = self._order.line_up(number)
-        self._replayed.add(identity)
+    async def _replay_error(self, step: _RunningStep, record: StepRecord) -> Any:
+        self.unasked.note_answer(record.identity)
+        if record.status == StepStatus.CANCELLED:
+            await self._wait_for_cancellation(step, record)
+        step.place = self._order.line_up(record.order)
         await self._wait_for_turn(step)
-        errors.popleft()  # a step that has lost a race leaves the error to the next use of its name
-        self._kept_errors.note_stored(record.name)
-        self._children |= read_children(record.value, identity)
-        # The execution that has ended with this error has consumed the earlier errors of its inner steps.
-        prefix = inner_prefix(identity)
-        for (name, _), inner_errors in self._errors.items():
-            while name.startswith(prefix) and inner_errors and inner_errors[0][0] < number:
-                inner_errors.popleft()
+        self._use_stored_error(step, record)
         return read_record(record, step.result_type, self._method)
+
+    def _use_stored_error(self, step: _RunningStep, record: StepRecord) -> None:
+        self.unasked.note_answer(record.identity)
+        self.errors.use_stored(step.parent, record)
+        if record.is_kept:
+            self.answers.errors[record.identity] = step.options.at_most_once
+        for identity, children in read_children(record.value, record.identity).items():
+            if identity not in self._children or self._children[identity].calls < children.calls:
+                self._children[identity] = children
+
+    async def _wait_for_cancellation(self, step: _RunningStep, record: StepRecord) -> NoReturn:
+        if isinstance(step.result_type, StepItems):
+            replay_items(record, step.result_type, self._method)
+        title = f"the step {quote_name(*record.identity)}, in call {self._call_id},"
+        advice = f"To let its function run, remove the step with `{forget_step_command(record.identity, self._method)}`"
+        self._warn(
+            "waiting",
+            lambda: f"{title} was cancelled in an earlier attempt, so it waits until it is cancelled again. {advice}",
+        )
+        step.repeated_cancellation = self.loop.create_future()
+        try:
+            await step.repeated_cancellation
+        finally:
+            if self._task.is_cancelled:
+                self._warn(
+                    "waited",
+                    lambda: (
+                        f"the attempt has timed out or was cancelled while {title} "
+                        f"was waiting for a cancellation. {advice}"
+                    ),
+                )
+        raise asyncio.CancelledError
 
     # Steps whose functions run in this attempt
 
     async def _execute(self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
-        (name, count), is_once = identity, step.is_once
-        is_passed = self._kept_errors.passed_by_step(name)
-        if self._kept_errors.must_wait(is_passed):
-            await self._kept_errors.store(is_passed)
+        (name, count), is_once = identity, step.options.at_most_once
+        if is_once and self.unasked.describe_first():
+            await self.unasked.wait(f"the step {quote_name(name, count)}")
+            await self._refuse_if_ending(step)
+        if not self.is_settled:
+            await self.store_passed_errors(name, is_step=True)
         if not is_once and time.monotonic() - (self._confirmed_at or 0) > _CONFIRMED_SECONDS:
             await self._confirm()
         await self._refuse_if_ending(step)  # while this step was waiting for a node
@@ -394,6 +615,8 @@ class Steps:
         self._occupied.add(identity)
         if is_once:
             start = StepRecord(name, count, StepStatus.STARTED)
+            # A cancelled request can still store the start, and then the function must not run in a later execution.
+            self._records[identity] = self._order.highest + 0.5, start
             earlier = await self._put(start)
             self._records[identity] = self._order.highest + 0.5, earlier or start
             await self._stop_if_over(step)
@@ -403,7 +626,7 @@ class Steps:
             ending, cancellation = await self._run_function(step, identity, run)
         except BaseException:
             if not is_once:
-                self._occupied.remove(identity)
+                self._occupied.discard(identity)
                 self._warn_if_interrupted(name)
             raise
         if cancellation:
@@ -413,64 +636,91 @@ class Steps:
 
     def _warn_if_interrupted(self, name: str) -> None:
         """Names an ordinary step whose function has ended without a result because its attempt is over."""
-        if self._task.is_cancelled and not self._task.is_abandoned and self._interruptions < _MAX_NAMED_STEPS:
-            self._interruptions += 1
-            self._task.warn(
-                f"the function of the step {quote_name(name)} was cancelled, because its attempt has timed out or was "
-                f"cancelled, in call {self._call_id}. It may have taken effect, and a later attempt runs it again: "
-                "pass limpet.step_id() as an idempotency key, or give the method a longer timeout"
+        if self._task.is_cancelled:
+            self._warn(
+                "interrupted",
+                lambda: (
+                    f"the function of the step {quote_name(name)} was cancelled, because its attempt has "
+                    f"timed out or was cancelled, in call {self._call_id}. It may have taken effect, and a later "
+                    "attempt runs it again: pass limpet.step_id() as an idempotency key, or give the method a longer "
+                    "timeout"
+                ),
             )
 
     async def _run_function(
         self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]
     ) -> tuple[_Ending, asyncio.CancelledError | None]:
         """Also returns the step's cancellation if the function has returned a value in spite of it."""
-        name, is_once, began = step.name, step.is_once, time.monotonic()
+        name, is_once, began = step.name, step.options.at_most_once, time.monotonic()
         result: Any
         cancellation = None
-        self._kept_errors.begin_execution(name)
+        self.errors.begin_execution(name)
         with self._open_scope(step, identity) as scope:
             find_change = self._watch_state(scope)
             try:
                 result, status = await self._run_with_inner_steps(scope, run), StepStatus.DONE
             except ReturnedAfterCancel as late:
                 result, status, cancellation = late.value, StepStatus.DONE, late.cancellation
-            except Exception as error:
+            except (Exception, asyncio.CancelledError) as error:
+                # The function can also get a CancelledError from a task that it awaits.
+                if not isinstance(error, Exception) and (step.is_cancelled or self._task.is_cancelled):
+                    raise
                 result, status = error, StepStatus.FAILED
         duration_us = round((time.monotonic() - began) * 1e6)
+        if scope.was_refused or isinstance(result, Refusal):
+            if cancellation:
+                raise cancellation
+            self.raise_if_refused()
+        if status == StepStatus.FAILED:
+            self._log_original(scope, result)
         if status == StepStatus.FAILED or not step.parent.is_open:
             await self._stop_if_over(step)
+        if status == StepStatus.DONE or is_once:
+            self.errors.pass_callers(scope.prefix)
         record = StepRecord(*identity, status, duration_us=duration_us, order=self._order.next_number())
         try:
             if changed := find_change():
                 raise StateError(
                     f"the step {scope.title} has changed {changed}, which a later attempt would skip: "
                     "return the value from the step, and change the state in the method"
-                ) from (result if status == StepStatus.FAILED else None)
-            if status == StepStatus.FAILED and not is_once:
-                return self._end_with_error(record, StepStatus.RAISED, result, step.result_type), None
+                )
             if status == StepStatus.DONE:
                 value, result = encode_value(name, result, step.result_type)
                 record = record._replace(value=value)
-            else:
-                record = self._describe_failure(record, result, step.result_type)
         except StateError as error:
             if status == StepStatus.DONE and not is_once:
-                return self._end_with_error(record, StepStatus.UNSTORABLE, error), cancellation
-            await self._stop_if_over(step)
-            if cancellation:
-                raise cancellation from None
-            raise
-        self._kept_errors.drop(name)
+                return self._end_with_error(record._replace(status=StepStatus.UNSTORABLE), error), cancellation
+            if is_once:
+                await self._stop_if_over(step)
+                raise cancellation or error from None
+            result = error
+        if status == StepStatus.FAILED and not is_once:
+            record = record._replace(status=StepStatus.RAISED, is_kept=not step.options.independent)
+            return self._end_with_error(record, result, step.result_type), None
+        if status == StepStatus.FAILED:
+            value, reason = encode_error(result, None, self._children_inside(identity))
+            record = record._replace(value=value, error=reason)
+            if not (with_items := self._add_items(record, step.result_type, MAX_VALUE_BYTES)):
+                raise refuse_error(record, _ITEMS_PROBLEM)
+            record, result = with_items, None
         record = record._replace(streamed=scope.text.as_json(find_room(record, self._task.max_message)))
         return _Ending(record, result, is_once), cancellation
 
+    def _log_original(self, scope: StepScope, error: BaseException) -> None:
+        """The original can contain credentials, so it stays out of the call's log, which the cluster stores."""
+
+        def describe() -> str:
+            details = stack_of(error) or reason_of(error)
+            return f"the step {scope.title} has failed, in call {self._call_id}\n{details:.{_MAX_LOGGED_CHARACTERS}}"
+
+        self._warn("failed", describe, is_for_call=False)
+
     async def _run_with_inner_steps(self, scope: StepScope, run: Callable[[], Awaitable[Any]]) -> Any:
-        """Ends a function's inner steps as `Hooks.run_method` ends the steps of a method."""
+        """Ends a function's inner steps as `run_with_steps` ends the steps of a method."""
         try:
             result = await run()
             try:
-                await self.producers.finish(scope)
+                await self.end_with_result(scope)
             except asyncio.CancelledError as cancellation:
                 with contextlib.suppress(asyncio.CancelledError):
                     await self.end_with_failure(scope, cancellation)
@@ -480,36 +730,24 @@ class Steps:
         except BaseException as error:
             await self.end_with_failure(scope, error)
             raise
-        self.warn_if_running(scope)
         return result
 
-    def _describe_failure(self, record: StepRecord, error: Exception, result_type: ResultType) -> StepRecord:
-        """Completes the record of an error with `at_most_once`. Only the first attempt can know what the copy lacks."""
-        value, reason, missing = encode_error(error)
-        record = record._replace(value=value, error=reason)
-        if not (with_items := self._add_items(record, result_type, MAX_VALUE_BYTES)):
-            missing = ", ".join(filter(None, [missing, "the items before it"]))
-        if missing:
-            self._task.warn(
-                f"the step {quote_name(record.name)} has raised {type(error).__name__}, in call {self._call_id}; "
-                f"later attempts get a copy that lacks {missing}: {COPY_ADVICE}"
-            )
-        return with_items or record
-
     def _end_with_error(
-        self, record: StepRecord, status: StepStatus, error: Exception, result_type: ResultType | None = None
+        self, record: StepRecord, error: BaseException, result_type: ResultType | None = None
     ) -> _Ending:
-        """Describes an execution of an ordinary step that leaves no outcome."""
-        identity = record.name, record.number
-        self._occupied.discard(identity)
+        """Completes the record of an execution that leaves no outcome."""
+        identity, is_unstorable = record.identity, record.status == StepStatus.UNSTORABLE
+        if record.status != StepStatus.CANCELLED:
+            self._occupied.discard(identity)
+        value, reason = encode_error(error, self._children.get(identity), self._children_inside(identity))
+        record = record._replace(value=value, error=reason, streamed="")
+        with_items = self._add_items(record, result_type, MAX_ERROR_BYTES)
+        problem = "" if with_items else _ITEMS_PROBLEM
+        return _Ending(with_items or record, error if is_unstorable else None, False, problem, is_unstorable)
+
+    def _children_inside(self, identity: Identity) -> dict[Identity, Children]:
         prefix = inner_prefix(identity)
-        inner_children = {inner: calls for inner, calls in self._children.items() if inner[0].startswith(prefix)}
-        value, reason, missing = encode_error(error, self._children.get(identity), inner_children)
-        problem = missing and f"a copy of its {type(error).__name__} would lack {missing}: {COPY_ADVICE}"
-        record = record._replace(status=status, value=value, error=reason, streamed="")
-        if not (with_items := self._add_items(record, result_type, MAX_ERROR_BYTES)):
-            problem = problem or _ITEMS_PROBLEM
-        return _Ending(with_items or record, error, False, problem, needs_write=status == StepStatus.UNSTORABLE)
+        return {inner: calls for inner, calls in self._children.items() if inner[0].startswith(prefix)}
 
     def _add_items(self, record: StepRecord, items: ResultType | None, limit: int) -> StepRecord | None:
         """Returns the record of an error with the items that came before the error, or None if they don't fit."""
@@ -519,55 +757,55 @@ class Steps:
         return record if len(record.value.encode()) <= limit and find_room(record, self._task.max_message) > 0 else None
 
     async def _deliver(self, step: _RunningStep, ending: _Ending, *, is_pending: bool) -> Any:
-        """Stores an ending, and returns or raises its result in its turn. After a cancellation, it is pending."""
+        """Stores an ending, and returns or raises its result in its turn. After a cancellation, a result is pending."""
         result_type = step.result_type
         step.place = self._order.line_up(ending.record.order)
         try:
             await self._store(ending)
             await self._wait_for_turn(step)
         except (asyncio.CancelledError, ClusterError, RuntimeError):
-            if step.parent.is_open or ending.record.status != StepStatus.RAISED:
+            if ending.record.status != StepStatus.RAISED:
                 self._keep_pending(ending)
             raise
-        record, earlier = ending.record, ending.earlier
-        if record.status == StepStatus.RAISED:
-            self._kept_errors.keep(record, ending.problem)
-        elif record.status != StepStatus.UNSTORABLE:
-            self._advance(step, record.order, earlier or record)
-        if earlier and (earlier.status, earlier.value) != (record.status, record.value):
-            return read_record(earlier, result_type, self._method)
-        if ending.has_stored_error:
+        record = ending.earlier or ending.record
+        if record.status == StepStatus.UNSTORABLE:
             raise advise_to_forget(ending.result, record, self._method)
-        if record.status != StepStatus.DONE:
-            if is_pending and isinstance(result_type, StepItems):
-                replay_items(record, result_type, self._method)
-            raise ending.result
+        if record.status == StepStatus.RAISED:
+            self._add_error(step, ending)
+        else:
+            self._advance(step, ending.record.order, record)
         # A later use of the name can have another type.
-        return read_record(record, result_type, self._method) if is_pending else ending.result
+        is_own = not is_pending and (record.status, record.value) == (ending.record.status, ending.record.value)
+        if is_own and record.status == StepStatus.DONE:
+            return ending.result
+        if is_own:  # the loop of a yielding step has its items already
+            raise copy_error(record)
+        return read_record(record, result_type, self._method)
 
     async def _store(self, ending: _Ending) -> None:
         """Does nothing after the attempt has ended. A foreground and a background write can run at the same time."""
         while ending.needs_write and not self._task.is_cancelled:
             record = ending.record
+            if self.errors.has_unwritten_inside(record.identity):
+                await self.errors.write()
             try:
-                if record.status != StepStatus.UNSTORABLE:
-                    ending.earlier = await self._put(record)
-                else:
-                    self._kept_errors.note_stored(record.name)
+                if record.status == StepStatus.UNSTORABLE:
+                    self.errors.note_unkept(record.name)
                     await self._put(record)
-                    ending.has_stored_error = True
-            except StateError as refusal:
+                else:
+                    ending.earlier = await self._put(record)
+            except StateError as error:
+                if record.status != StepStatus.DONE:
+                    raise refuse_error(record, str(error)) from None
                 if ending.is_once:
                     raise
-                if record.status == StepStatus.DONE:
-                    unstorable = self._end_with_error(record, StepStatus.UNSTORABLE, refusal)
-                    ending.record, ending.result = unstorable.record, refusal
-                    continue
-                self._kept_errors.warn(record.name, str(refusal))
+                unstorable = self._end_with_error(record._replace(status=StepStatus.UNSTORABLE), error)
+                ending.record, ending.result = unstorable.record, error
+                continue
             ending.needs_write = self._task.is_cancelled  # the node may have answered that the attempt is over
 
     def _keep_pending(self, ending: _Ending) -> None:
-        self._pending[ending.identity] = ending
+        self._pending[ending.record.identity] = ending
         if ending.needs_write and not ending.write and self._method.is_open and not self._task.is_abandoned:
             ending.write = asyncio.create_task(self._write_pending(ending))
             self._writes.append(ending.write)
@@ -599,6 +837,8 @@ class Steps:
             first_child_index=first_child,
             is_beside_method=isinstance(step.result_type, StepItems)
             or (isinstance(parent, StepScope) and parent.is_beside_method),
+            function_task=step.caller,
+            on_cancel=functools.partial(self._note_cancellation, step),
         )
         try:
             with enter_step(scope):
@@ -606,13 +846,7 @@ class Steps:
         finally:
             if calls := scope.next_child_index() - first_child:
                 self._children[identity] = Children(calls, used_positions)
-            self._drop_inner_errors(scope.prefix)
-
-    def _drop_inner_errors(self, prefix: str) -> None:
-        self._kept_errors.drop_inside(prefix)
-        for identity, ending in list(self._pending.items()):
-            if identity[0].startswith(prefix) and ending.record.status == StepStatus.RAISED:
-                del self._pending[identity]
+            self.errors.end_execution(scope)
 
     def _watch_state(self, scope: StepScope) -> Callable[[], str | None]:
         """Returns a function that names a field that the step has changed, in its copy or through another reference.
@@ -659,15 +893,17 @@ class Steps:
             (last if record.status == StepStatus.STARTED else record.order or position - len(records), record)
             for position, record in enumerate(records)
         ]
-        self._order.add_stored(number for number, _ in numbered)
+        # No step waits for the turn of a cancellation.
+        self._order.add_stored((number for number, one in numbered if one.status != StepStatus.CANCELLED), int(last))
+        self.unasked.add_stored(records, self._id_of)
         for number, record in sorted(numbered):
-            identity = record.name, record.number
-            if record.status in (StepStatus.RAISED, StepStatus.UNSTORABLE):
-                self._errors.setdefault(identity, deque()).append((number, record))
+            identity = record.identity
+            if record.is_error:
+                self.errors.add_stored(record)
             else:
                 self._records[identity] = number, record
                 self._occupied.add(identity)
-            if record.status != StepStatus.RAISED:
+            if record.status not in (StepStatus.RAISED, StepStatus.CANCELLED):
                 self._earlier_steps[identity] = None
 
     async def _put(self, record: StepRecord) -> StepRecord | None:
@@ -683,16 +919,19 @@ class Steps:
         await self._stop_if_over(step)
         self._order.note_handed(step.place, needs_turn=len(self._running) > 1 or step.caller is not self._method.owner)
 
-    async def _refuse_if_ending(self, step: _RunningStep) -> None:
+    async def _refuse_if_ending(self, step: _RunningStep, *, is_new: bool = False) -> None:
         """Raises an error if no function may begin any more.
 
-        A failed method waits for its running steps, so these can still take inner steps. Otherwise, the refusal could
-        become the stored outcome of the outer step.
+        A method that has ended waits for its running steps, so these can still take inner steps. Otherwise, this error
+        could become the stored outcome of the outer step.
         """
-        if self._task.is_cancelled or step.parent.has_failed or not step.parent.is_open:
-            refusal = refuse_outlived(step.name, step.parent)
-            await self._stop_if_over(step)
-            raise refusal
+        parent = step.parent
+        if self._task.is_cancelled or parent.has_failed or not parent.is_open or (is_new and parent.has_returned):
+            error = refuse_outlived(step.name, parent)
+            if self._task.is_cancelled:
+                await self._stop_if_over(step)
+            raise error
+        self.raise_if_refused()
 
     async def _stop_if_over(self, step: _RunningStep) -> None:
         if self._task.is_cancelled:
@@ -702,7 +941,12 @@ class Steps:
             raise outlived(step.name, step.parent)
 
     def _advance(self, step: _RunningStep, number: float, outcome: StepRecord) -> None:
-        identity, parent = (outcome.name, outcome.number), step.parent
+        identity, parent = outcome.identity, step.parent
+        self.errors.note_outcome(identity)
+        if outcome.status == StepStatus.FAILED:
+            parent.failed_steps[step.name] = True
+        else:
+            parent.failed_steps.pop(step.name, None)
         parent.step_counts[step.name] = outcome.number
         parent.unsent_chunks.pop(step.name, None)
         self._children.pop(identity, None)
@@ -715,4 +959,4 @@ class Steps:
             self._records.pop(identity, None)
 
     def _id_of(self, identity: Identity) -> str:
-        return str(uuid.uuid5(self._call_id, f"{identity[1]}:{identity[0]}"))
+        return make_step_id(self._call_id, identity)

@@ -68,6 +68,7 @@ def yielding_step(
 
     The function doesn't wait for the loop, and leaving the loop doesn't stop it. To stop early and keep the items so
     far, let the function return. If it raises an error, the loop gets the earlier items, and then the error.
+    If the loop was left before, the error fails the method or the outer step at its end.
     """
     options = StepOptions(at_most_once, retry, independent)
     return YieldingStep(name, function, arguments, options, yields, lambda work: work())
@@ -102,7 +103,6 @@ class YieldingStep(Generic[T]):
         self._options, self._yields = options, yields
         self._run_in_place = run_in_place
         self._has_ended = self._is_waiting = False
-        self._known_cancellations = 0  # of the consumer's task, when it last asked for an item
         self._on_consumer_end: Callable[[asyncio.Task[Any]], None] = lambda _: None
 
     def __aiter__(self) -> Self:
@@ -189,12 +189,12 @@ class YieldingStep(Generic[T]):
             if task:
                 task.add_done_callback(self._on_consumer_end)
             producer.consumer = task
-        self._known_cancellations = task.cancelling() if task else 0
+        producer.known_cancellations = task.cancelling() if task else 0
 
     def _leave(self) -> None:
         assert self._begun
         producers, producer, _ = self._begun
-        if producer.consumer and producer.consumer.cancelling() > self._known_cancellations:
+        if producer.consumer and producer.consumer.cancelling() > producer.known_cancellations:
             producer.cancel()
         producers.leave(producer)
         self._end()

@@ -5,8 +5,8 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 
 from limpet._base._step_name import quote_name
-from limpet._errors import STATE_LIMIT, ClusterError, StateError
-from limpet._task import StepRecord, StepStatus
+from limpet._errors import STATE_LIMIT, STEP_REFUSED, ClusterError, Refusal, StateError
+from limpet._task import ChildKey, StepRecord, StepStatus
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.messages import Message, rpc
@@ -27,15 +27,17 @@ async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list
             raise ClusterError(f"can't load the steps of the call: {error}") from None
         if page.is_stale:
             return None
+        if page.refusal:
+            raise Refusal(page.refusal, STEP_REFUSED)
         records += map(read_step, page.steps)
         if not page.next:
             return records
         fields["after"] = page.next
 
 
-async def load_child_keys(nodes: Nodes, action: Message) -> list[tuple[str, str]] | None:
-    """Returns the workflows and keys of all pages, or None if the attempt is over."""
-    children: list[tuple[str, str]] = []
+async def load_child_keys(nodes: Nodes, action: Message) -> list[ChildKey] | None:
+    """Returns the calls of all pages, or None if the attempt is over."""
+    children: list[ChildKey] = []
     fields = {**attempt_of(action), "after": ""}
     while True:
         try:
@@ -44,10 +46,20 @@ async def load_child_keys(nodes: Nodes, action: Message) -> list[tuple[str, str]
             raise ClusterError(f"can't load the calls of earlier attempts: {error}") from None
         if page.is_stale:
             return None
-        children += ((child.workflow, child.key) for child in page.children)
+        children += (
+            ChildKey(one.workflow, one.key, one.run_id, one.is_continued, one.is_at_most_once) for one in page.children
+        )
         if not page.next:
             return children
         fields["after"] = page.next
+
+
+async def is_at_most_once(nodes: Nodes, workflow: str) -> bool:
+    try:
+        method = await repeat_while_full(lambda: nodes.call("GetMethod", patience=math.inf, workflow=workflow))
+    except RpcError as error:
+        raise ClusterError(f"can't load the options of {workflow}: {error}") from None
+    return bool(method.is_at_most_once)
 
 
 async def report_unused(nodes: Nodes, action: Message, steps: Sequence[tuple[str, int]]) -> None:
@@ -97,7 +109,15 @@ async def put_note(nodes: Nodes, action: Message, note: str) -> bool:
 
 def read_step(step: Message) -> StepRecord:
     return StepRecord(
-        step.name, step.count, StepStatus(step.status), step.value, step.error, step.streamed, order=step.order
+        step.name,
+        step.count,
+        StepStatus(step.status),
+        step.value,
+        step.error,
+        step.streamed,
+        order=step.order,
+        is_kept=step.is_kept,
+        is_at_most_once=step.is_at_most_once,
     )
 
 

@@ -8,7 +8,7 @@ import json
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -21,28 +21,39 @@ from limpet._base import _amounts, _log, _options
 from limpet._base._times import CallTimes
 from limpet._base._values import decode_streamed, dump_compactly
 from limpet._call import Call, CallEntry, Feed, Request, TicketRequest, UrlRequest, declaration_of
-from limpet._child_keys import claim_key, is_key_of_step
+from limpet._child_keys import step_id_in
 from limpet._declare import Class, Method, MethodOptions, PortOptions
 from limpet._errors import (
     CRASH,
+    STEP_REFUSED,
     TIMEOUT,
     WORKER_LOST,
     CallError,
     ClusterError,
     NonRetryableError,
+    Refusal,
     StateError,
     describe_dropped_text,
     describe_large_argument,
     describe_too_large,
 )
 from limpet._instances import _failure, _shared_calls
+from limpet._instances._child_calls import (
+    NewChild,
+    claim_child,
+    find_started,
+    note_start,
+    prepare_call,
+    receive_outcome,
+)
 from limpet._instances._instances import Instances
-from limpet._instances._steps import MAX_STEPS, prepare_call
+from limpet._instances._steps import MAX_STEPS
 from limpet._state._key_state import Commit
 from limpet._state._lists import Lists, ListVersion
 from limpet._state._state_type import Fields
 from limpet._stored import Done
 from limpet._task import (
+    ChildKey,
     Chunk,
     EarlierCalls,
     InstanceInfo,
@@ -71,6 +82,7 @@ T = TypeVar("T")
 _MAX_ROUNDS = 10_000
 _MAX_MESSAGE_BYTES = 4 << 20  # the default of a node's max-message
 _MAX_TEXT_BYTES = 8 << 20  # of one attempt, with one further byte for each chunk
+_MAX_TIMER_CALLS = 10_000
 _MAX_RETRY_PAUSE = timedelta(days=1)
 _FREE_RUN = MethodOptions(retries=3, timeout=timedelta(days=365))  # a cluster tries without end
 
@@ -100,11 +112,16 @@ class _Run:
     user: str | None = None
     method: str = ""  # in lower case; empty for a free run
     shown: list[Update] = field(default_factory=list)  # the updates of the latest attempt, while the call runs
-    timer_call_id: str = ""
+    earlier_call_id: str = ""  # of the timer, or of the failed call that this run continues
+    is_timer: bool = False
     timer_began: datetime | None = None
     moves_clock: bool = True  # in its pauses; see `_fake_pauses`
-    children: dict[tuple[str, str], str] = field(default_factory=dict)  # run IDs by workflow and child key
+    children: dict[tuple[str, str], ChildKey] = field(default_factory=dict)  # by workflow and child key
     steps: FakeSteps = field(default_factory=FakeSteps)
+
+    @property
+    def call_id(self) -> str:
+        return self.earlier_call_id or self.id
 
     def add(self, chunk: Chunk) -> None:
         self.chunks.append(chunk)
@@ -143,6 +160,7 @@ class _Attempt:
     store_step: Callable[[StepRecord], StepRecord | None]
     open_with_fence: Callable[[int], LockedFolder | None]
     keep_ports: Callable[[FakePorts], object]
+    once_workflows: Container[str]
     note: str
     store_note: Callable[[str, str], None]  # accepts the ID of the call, and the note
     user: str | None = field(init=False)
@@ -160,13 +178,15 @@ class _Attempt:
     text_bytes: int = 0
     is_dropping_text: bool = False
     earlier_calls: EarlierCalls = field(default_factory=dict)
+    earlier_children: Mapping[tuple[str, str], ChildKey] = field(default_factory=dict)
+    advice: str = ""
     has_steps: bool = field(init=False)
     has_children: bool = field(init=False)
     future: asyncio.Future[Any] = field(init=False)
 
     def __post_init__(self) -> None:
         self.user = self.run.user
-        self.call_id, self.is_timer = self.run.timer_call_id or self.run_id, bool(self.run.timer_call_id)
+        self.call_id, self.is_timer = self.run.call_id, self.run.is_timer
         self.has_steps, self.has_children = bool(self.run.steps.load()), bool(self.run.children)
 
     def cancel(self, reason: str) -> None:
@@ -252,6 +272,12 @@ class _Attempt:
 
     async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
         await asyncio.sleep(0)  # as with a real cluster, other tasks run meanwhile
+        if self.run.steps.folder not in (None, self.read_row().folder) and not (only_check or self.is_cancelled):
+            raise Refusal(
+                "the key has got a new, empty folder since an earlier attempt has stored a step, so the files of "
+                "that step are gone: make a new call, or remove the steps with `limpet step forget`",
+                STEP_REFUSED,
+            )
         return [] if only_check else self.run.steps.load()
 
     async def put_step(self, record: StepRecord) -> StepRecord | None:
@@ -272,8 +298,12 @@ class _Attempt:
     async def report_unused_steps(self, unused: Sequence[tuple[str, int]], /) -> None:
         pass
 
-    async def load_child_keys(self) -> list[tuple[str, str]]:
-        return list(self.run.children)
+    async def load_child_keys(self) -> list[ChildKey]:
+        return list(self.run.children.values())
+
+    async def is_at_most_once(self, workflow: str) -> bool:
+        await asyncio.sleep(0)
+        return workflow in self.once_workflows
 
     def warn(self, message: str, *, is_for_call: bool = True) -> None:
         _log.warning(message)
@@ -327,6 +357,7 @@ class FakeCluster:
         self._pauses = FakePauses(self._store, self._start_work_of_pause)
         self._timer_calls: dict[asyncio.Task[Any], Key] = {}
         self._planned_kill: PlannedKill | None = None
+        self._once_workflows: set[str] = set()  # the called methods that run at most once
         self._is_closing = False
 
     async def __aenter__(self) -> Self:
@@ -495,7 +526,9 @@ class FakeCluster:
             if attempt.bound is bound and attempt.key == key[1] and attempt.method and not attempt.has_ended:
                 attempt.is_taken_back, attempt.is_cancelled = True, task.cancel()
 
-    def _store_step(self, run: _Run, record: StepRecord) -> StepRecord | None:
+    def _store_step(self, key: Key, run: _Run, record: StepRecord) -> StepRecord | None:
+        if not record.is_error:
+            run.steps.folder = run.steps.folder or self._store.get(key).folder
         kill = self._planned_kill
         if kill is None or not kill.matches(record):
             return run.steps.put(record)
@@ -528,11 +561,9 @@ class FakeCluster:
                 return
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
             request = Request(cls, method, {"key": key, **timer._envelope}, {})
-            timer._children = {
-                child: run_id for child, run_id in timer._children.items() if self._is_kept_for_timer(child[1], run_id)
-            }
             run = _Run(steps=timer._steps, children=timer._children, timer_began=self.now, moves_clock=moves_clock)
-            timer._run_id, run.timer_call_id = run.id, timer._call_id
+            timer._run_id, run.earlier_call_id, run.is_timer = run.id, timer._call_id, True
+            self._forget_failures(run, with_cancelled=True)  # calls can fail between two tries
             task = self._start(request, run)
             self._timer_calls[task] = cls, key
             task.add_done_callback(partial(self._end_timer_call, timer))
@@ -546,27 +577,38 @@ class FakeCluster:
         del self._timer_calls[task]
         if task.cancelled() or task.exception():
             self._store.pause(timer, None if task.cancelled() else task.exception())
+            self._drop_needless_calls(timer)
 
-    def _is_kept_for_timer(self, child_key: str, run_id: str) -> bool:
-        """Reports whether a timer's new try finds a call again. Only calls inside steps can be found."""
-        request, _, task = self._runs[run_id]
-        if not is_key_of_step(child_key) or request.method.options.shared:
-            return False
-        has_failed = task.done() and (task.cancelled() or task.exception())
-        return not has_failed or self._is_spent(run_id)
+    def _drop_needless_calls(self, timer: FakeTimer) -> None:
+        """Keeps only the calls that the next try of a timer can ask for, or that run at most once."""
+        ended_steps = timer._steps.find_ended_step_ids(timer._call_id)
+        timer._children = {
+            name: child
+            for name, child in timer._children.items()
+            if not self._runs[child.run_id][0].method.options.shared
+            and (child.is_at_most_once or step_id_in(child.key) not in ended_steps)
+        }
+        if len(timer._children) > _MAX_TIMER_CALLS:
+            self._store.halt(timer, f"the timer would keep more than {_MAX_TIMER_CALLS} calls for its next try")
 
-    def _forget_failures(self, run: _Run) -> None:
-        """Lets the attempt after a failed one try again. After a lost worker, it must take the same path instead."""
-        run.steps.forget_raised()
-        for child, run_id in list(run.children.items()):
-            task = self._runs[run_id][2]
-            if task.done() and not task.cancelled() and task.exception() and not self._is_spent(run_id):
-                del run.children[child]
+    def _forget_failures(self, run: _Run, *, with_cancelled: bool = False) -> None:
+        """Lets the attempt after a failed one try again, unless the method has gone on after an error."""
+        run.steps.forget_unkept_errors()
+        for name, child in list(run.children.items()):
+            request, called, task = self._runs[child.run_id]
+            has_failed = task.done() and (with_cancelled if task.cancelled() else task.exception() is not None)
+            if not has_failed or run.steps.keeps_failure_of(child.run_id):
+                continue
+            if child.is_at_most_once:
+                if not self._is_spent(child.run_id):
+                    del run.children[name]
+            elif request.cls.is_recorded or not called.steps.load():
+                run.children[name] = child._replace(is_continued=True)
 
     def _is_spent(self, run_id: str) -> bool:
         """Reports whether a new run in the place of a call could repeat work that runs at most once."""
         request, run, task = self._runs[run_id]
-        if run.steps.has_at_most_once or any(map(self._is_spent, run.children.values())):
+        if run.steps.has_at_most_once or any(self._is_spent(child.run_id) for child in run.children.values()):
             return True
         error = task.exception() if task.done() and not task.cancelled() else None
         is_ordinary = (
@@ -587,7 +629,7 @@ class FakeCluster:
         if not commit.is_shared and commit.base_version != self._store.get((cls, key)).version:
             return False
         try:
-            timer_runs = self._store.commit((cls, key), commit, run.id, run.timer_call_id or run.id)
+            timer_runs = self._store.commit((cls, key), commit, run.id, run.call_id)
         except StateError as error:
             raise CallError(run.id, "FAILED", str(error), error.code) from error
         for run_id in timer_runs:
@@ -611,12 +653,12 @@ class FakeCluster:
             return output
 
         async def pause(duration: timedelta) -> None:
-            if not run.moves_clock and not run.timer_call_id:  # a call by a timer that a pause has started
+            if not run.moves_clock and not run.is_timer:  # a call by a timer that a pause has started
                 return
-            if run.timer_call_id:  # the key's waiting calls run meanwhile
+            if run.is_timer:  # the key's waiting calls run meanwhile
                 await turn.aclose()
             await self._pauses.pause(duration, moves_clock=run.moves_clock)
-            if run.timer_call_id:
+            if run.is_timer:
                 await turn.enter_async_context(self._turn(cls, key))
 
         async def run_attempts() -> Any:
@@ -706,9 +748,10 @@ class FakeCluster:
                 events,
                 version,
                 events.cursor,
-                partial(self._store_step, run),
+                partial(self._store_step, (cls, key), run),
                 partial(self._open_folder, cls, key),
                 partial(self._ports.__setitem__, (cls, key)),
+                self._once_workflows,
                 note.text if (note := self._store.notes.get((cls, key))) else "",
                 partial(self._store.put_note, (cls, key)),
             )
@@ -733,7 +776,7 @@ class FakeCluster:
                 if error is None and (attempt.commit is None or self._commit(cls, key, run, attempt.commit)):
                     return task.result()
                 if error is not None:
-                    failure = _failure.describe(error)
+                    failure = _failure.describe_attempt(error, attempt)
                     self._forget_failures(run)
                     if retries == 0 or failure.is_final:
                         code = TIMEOUT if attempt.is_cancelled else failure.code
@@ -823,29 +866,47 @@ class _Transport:
         return self._loop
 
     async def call(self, request: Request) -> dict[str, Any]:
-        return await self.output(await self.start(request))
+        run_id, child = await self._send(request)
+        return await receive_outcome(child.call if child else None, self._wait_for_output(run_id))
 
     async def start(self, request: Request) -> str:
+        run_id, child = await self._send(request)
+        note_start(child, run_id)
+        return run_id
+
+    async def _send(self, request: Request) -> tuple[str, NewChild | None]:
         if request.method.options.timer_only:
             raise ClusterError(f"INVALID_ARGUMENT: {request.method.describe_timer_only()}")
         if (size := len(dump_compactly(request.input).encode(errors="replace"))) > _MAX_MESSAGE_BYTES:
             raise ClusterError(f"RESOURCE_EXHAUSTED: {describe_large_argument(size, _MAX_MESSAGE_BYTES)}")
-        children: dict[tuple[str, str], str] = {}  # the runs of earlier attempts count only for a running method
-        workflow, child_key = request.cls.workflow_name(request.method), ""
-        scope = current_scope()
-        if scope and isinstance(scope.task, _Attempt) and scope.is_open and not scope.is_hook:
-            children, child_key = scope.task.run.children, claim_key(scope, scope.next_child_index(), workflow, request)
-        if preparing := prepare_call():
+        workflow, scope = request.cls.workflow_name(request.method), current_scope()
+        if request.method.options.at_most_once:
+            self._cluster._once_workflows.add(workflow)
+        child = claim_child(workflow, request) if scope and isinstance(scope.task, _Attempt) else None
+        if child and (preparing := prepare_call(child)):
             await preparing
-        run_id = children[workflow, child_key] = children.get((workflow, child_key)) or self._start(request)
+        run_id = self._start_child(request, child) if child else self._start(request)
         await asyncio.sleep(0)  # lets the run take its place in the queue of its key
+        return run_id, child
+
+    def _start_child(self, request: Request, child: NewChild) -> str:
+        """Finds the run of an earlier attempt, continues a failed one, or starts a new one."""
+        assert isinstance(child.scope.task, _Attempt)
+        children, name = child.scope.task.run.children, (child.workflow, child.key)
+        if (earlier := children.get(name)) and not earlier.is_continued:
+            return earlier.run_id
+        run_id = self._start(request, self._cluster._runs[earlier.run_id][1] if earlier else None)
+        children[name] = ChildKey(*name, run_id, False, bool(request.method.options.at_most_once))
         return run_id
 
-    def _start(self, request: Request) -> str:
+    def _start(self, request: Request, failed: _Run | None = None) -> str:
         scope = current_scope()
         run = _Run(user=None if scope else _user.get())  # the calls of a method don't inherit its user
         if scope and isinstance(scope.task, _Attempt):
             run.moves_clock = scope.task.run.moves_clock
+        if failed:
+            run.earlier_call_id, run.steps, run.children = failed.call_id, failed.steps, failed.children
+            self._cluster._forget_failures(run)
         if request.idempotency_key:
             call = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key, run.user
             if (earlier := self._idempotent.setdefault(call, run.id)) != run.id:
@@ -861,6 +922,9 @@ class _Transport:
             raise ClusterError(f"the run {run_id} is not a call of {request.method.title} for this key")
 
     async def output(self, run_id: str) -> dict[str, Any]:
+        return await receive_outcome(find_started(run_id), self._wait_for_output(run_id))
+
+    async def _wait_for_output(self, run_id: str) -> dict[str, Any]:
         _, _, task = self._cluster._runs[run_id]
         await asyncio.wait([task])
         if task.cancelled():

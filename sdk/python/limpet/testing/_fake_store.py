@@ -18,7 +18,7 @@ from limpet._state._changes import apply_changes
 from limpet._state._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
 from limpet._state._lists import APPEND_ITEMS
 from limpet._state._state_type import Fields
-from limpet._task import MAX_NOTE_BYTES
+from limpet._task import MAX_NOTE_BYTES, ChildKey
 from limpet.testing._fake_events import FakeEvents
 from limpet.testing._fake_steps import FakeSteps
 
@@ -42,7 +42,7 @@ class FakeTimer:
     _run_id: str | None = field(default=None, repr=False)  # set while its call is unfinished
     _call_id: str = field(default_factory=lambda: str(uuid.uuid4()), repr=False)
     _steps: FakeSteps = field(default_factory=FakeSteps, repr=False)
-    _children: dict[tuple[str, str], str] = field(default_factory=dict, repr=False)  # the calls inside its steps
+    _children: dict[tuple[str, str], ChildKey] = field(default_factory=dict, repr=False)
 
     @property
     def argument(self) -> Any:
@@ -167,6 +167,10 @@ class FakeStore:
         if pause is None:
             pause = timedelta(seconds=min(2**timer.failures, _MAX_PAUSE_SECONDS))
         timer.due = self.now + min(max(pause, _MIN_PAUSE), _MAX_CHOSEN_PAUSE)
+
+    def halt(self, timer: FakeTimer, reason: str) -> None:
+        """Gives a timer no further tries."""
+        timer.due, timer.error = datetime.max.replace(tzinfo=UTC), StateError(reason, STATE_LIMIT)
 
     def timers_of(self, key: Key) -> dict[str, FakeTimer]:
         return {name: dataclasses.replace(timer) for name, timer in self.get(key).timers.items()}

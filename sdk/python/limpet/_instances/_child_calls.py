@@ -1,0 +1,143 @@
+"""The rules for the calls that a method or step makes to other keys. Workers and fake clusters share them.
+
+Such a call is like a step: it begins only after the errors before it are stored, and its failure is stored when the
+method goes on. `_child_keys` explains how a later attempt finds it.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Coroutine
+from typing import Any, NamedTuple, TypeVar
+
+from limpet._base._credentials import redact_text
+from limpet._call import Request
+from limpet._child_keys import claim_key
+from limpet._errors import NOT_RECORDED, CallError, RunIsGone
+from limpet._instances._steps import Steps, check_handle, method_of, steps_of
+from limpet._task import ChildCall, Scope, StepScope, current_scope
+
+T = TypeVar("T")
+
+_MAX_REASON_CHARACTERS = 300  # 1,000 failures must fit into the errors of a call
+
+
+class NewChild(NamedTuple):
+    """A call that hasn't been sent yet."""
+
+    scope: Scope
+    workflow: str
+    position: int
+    key: str
+    target: str  # the class and the key
+    call: ChildCall
+
+
+def claim_child(workflow: str, request: Request) -> NewChild | None:
+    """Returns None unless the current code belongs to a running method or step."""
+    scope = current_scope()
+    if scope is None or scope.task is None or scope.is_hook:
+        return None
+    target = f"{request.cls.name}/{request.input['key']}"
+    title = f"{target} {request.method.name}"
+    check_handle(scope, f"the call {title}")
+    if not scope.is_open:
+        if isinstance(scope, StepScope) and scope.has_failed and scope.method.is_open:
+            raise RuntimeError(
+                f"the call {title} has outlived the step {scope.title}, which has failed or was cancelled"
+            )
+        return None
+    key = claim_key(scope, index := scope.next_child_index(), workflow, request)
+    earlier = scope.task.earlier_children.get((workflow.lower(), key))
+    return NewChild(
+        scope, workflow, index, key, target, ChildCall(title, None if earlier and earlier.is_continued else earlier)
+    )
+
+
+def prepare_call(child: NewChild) -> Awaitable[None] | None:
+    """Returns the work that the current code must await before it sends the call, if there is any."""
+    if not isinstance(steps := method_of(child.scope).steps, Steps):
+        return None
+    if asyncio.get_running_loop() is not steps.loop:
+        return _run_in_loop(steps, _prepare(steps, child))
+    return None if _may_begin_now(steps, child) else _prepare(steps, child)
+
+
+def _may_begin_now(steps: Steps, child: NewChild) -> bool:
+    scope = child.scope
+    if steps.refusal or scope.has_failed or child.call.earlier or child.target in steps.call_lines:
+        return False
+    return steps.is_settled and not (steps.producers.find_before_call(scope) or steps.unasked.describe_first())
+
+
+async def _prepare(steps: Steps, child: NewChild) -> None:
+    scope, (title, earlier) = child.scope, child.call
+    assert scope.task
+    if earlier:
+        steps.unasked.note_call(earlier)
+    if scope.task.is_cancelled:
+        return
+    with steps.noting_refusal(scope):
+        if scope.has_failed and steps.errors.has_pending(scope):  # it would keep the error that has failed the attempt
+            raise RuntimeError(f"the call {title} has outlived its method or step, which has failed")
+        await steps.producers.wait_in_line(steps.producers.find_before_call(scope))
+        # New calls of one key keep their order. The others go ahead, because they can lead to the unasked work.
+        async with contextlib.nullcontext() if earlier else steps.call_lines.wait(child.target):
+            if not earlier and steps.unasked.describe_first() and await steps.is_at_most_once(child.workflow):
+                await steps.unasked.wait(f"the call {title}")
+            await steps.store_passed_errors(scope.prefix if isinstance(scope, StepScope) else "", is_step=False)
+        steps.raise_if_refused()
+    if scope.task.is_cancelled:
+        raise asyncio.CancelledError
+
+
+def note_start(child: NewChild | None, run_id: str) -> None:
+    """Notes a call whose result the method can await later."""
+    if child:
+        method_of(child.scope).started_calls[run_id] = child.call
+
+
+def find_started(run_id: str) -> ChildCall | None:
+    scope = current_scope()
+    return method_of(scope).started_calls.get(run_id) if scope else None
+
+
+async def receive_outcome(call: ChildCall | None, output: Awaitable[T]) -> T:
+    """Awaits the output of a run, and notes that the current method or step has got it."""
+    if call is None:
+        return await output
+    try:
+        result = await output
+    except RunIsGone:
+        if not call.earlier:
+            raise
+        reason = "an earlier attempt has made this call, and its outcome is no longer recorded"
+        await _note_outcome(call, None)
+        raise CallError(call.earlier.run_id, "COMPLETED", reason, NOT_RECORDED) from None
+    except CallError as error:
+        await _note_outcome(call, None if error.status == "COMPLETED" else error)
+        raise
+    if call.earlier:
+        await _note_outcome(call, None)
+    return result
+
+
+async def _note_outcome(call: ChildCall, failure: CallError | None) -> None:
+    scope = current_scope()
+    if scope is None or not scope.is_open:
+        return
+    steps = steps_of(method_of(scope))
+
+    async def note() -> None:
+        if call.earlier:
+            steps.answers.calls[call.earlier.run_id] = call.title
+        if failure:
+            reason = redact_text(failure.reason[:_MAX_REASON_CHARACTERS]) or "it was cancelled"
+            description = f"{call.title}: {reason}".replace("\0", "\\0").encode(errors="backslashreplace").decode()
+            steps.errors.add_failed_call(scope, failure.run_id, description)
+
+    await (note() if asyncio.get_running_loop() is steps.loop else _run_in_loop(steps, note()))
+
+
+def _run_in_loop(steps: Steps, work: Coroutine[Any, Any, None]) -> Awaitable[None]:
+    """`limpet.blocking` makes its calls in another thread, and `Steps` has no locks."""
+    return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, steps.loop))
