@@ -112,6 +112,9 @@ func frontReason(v state.View, t *state.TaskRun) cause.Reason {
 		}
 		return cause.Because(cause.FrontRuns, elapsed)
 	}
+	if t.IsHeldInDoubt() {
+		return cause.Because(cause.FrontInDoubt)
+	}
 	if isInCrashPause(t) {
 		return cause.Because(cause.FrontInCrashPause, formatDuration(t.Deadline.Sub(v.Now())))
 	}

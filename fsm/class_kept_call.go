@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -16,21 +15,24 @@ import (
 //
 //	the method starts again after     completed or unfinished calls    failed calls
 //	a lost worker                     are found                        are found, so the method takes the same path
-//	a failed attempt                  are found                        start anew, unless they are spent
-//	a retry or replay by an operator  are found                        are continued; see run_replay.go
-//	a failed try of a timer           are found if a step made them    start anew, unless they are spent and a step made them
+//	a failed attempt or try           are found                        are continued; see class_continued_call.go
+//	a retry or replay by an operator  are found                        are retried with it; see run_replay.go
 //
-// A call is spent if a new run in its place would repeat work that must not be done twice, at any depth below it.
+// A method that runs at most once can't be continued, so a new run replaces it, unless it is spent. A call is spent if a new run would
+// repeat work that must not be done twice, at any depth below it. Below level 11, this applies to all calls.
 //
-// Each try of a timer is a run of its own, so the timer stores the keys between two tries, as it does with the steps. It keeps only
-// the calls of steps, because timers poll other keys, and would otherwise get the first answer for ever. For the same reason, it
-// doesn't keep the calls of shared methods, which only read.
+// Each try of a timer is a run of its own, so the timer stores the keys between two tries, as it does with the steps. It doesn't keep
+// the calls of shared methods, which only read, so that timers can poll other keys. Below level 11, it keeps only the calls of steps.
 //
 // A kept call can fail while the timer pauses, and leave the state before the next try. So an unfinished call names the timer's
 // key, and tells the timer how it has ended. No rule can change a parked key, so the key stays in memory until then.
 
 // firstChildIndexOfSteps is the lowest child index that the libraries give to a call inside a step.
 const firstChildIndexOfSteps = 1 << 30
+
+// maxTimerCalls limits the calls that a timer keeps, because a method with a new argument in each try would add calls for ever. It
+// is part of the log's meaning.
+const maxTimerCalls = 10_000
 
 // keepsFailedCalls reports whether the next attempt of t must get the failures of its calls again. Only a failed attempt leaves
 // another cause in a queued task run than a lost worker.
@@ -41,7 +43,7 @@ func keepsFailedCalls(s state.View, t *state.TaskRun) bool {
 // endsSpent reports whether a call with a parent must not be replaced. t has its final status, but isn't stored yet.
 func endsSpent(s state.View, t *state.TaskRun) bool {
 	isReplaceable := t.Status == state.Failed || t.Status == state.Cancelled && s.Has(feature.SpentDescendants)
-	if !isReplaceable || !s.Has(feature.SpentCalls) || !s.IsCall(t) || s.MustRun(t.Run).ParentTaskRun == "" {
+	if !isReplaceable || !s.Has(feature.SpentCalls) || !s.IsCall(t) || s.MustRun(t.Run).ParentTaskRun == "" || canBeContinued(s, t) {
 		return false
 	}
 	if !s.Has(feature.SpentDescendants) {
@@ -65,6 +67,13 @@ func endsSpent(s state.View, t *state.TaskRun) bool {
 		}
 	}
 	return false
+}
+
+// canBeContinued reports whether a new run in the place of the call t would get its steps and calls.
+func canBeContinued(s state.View, t *state.TaskRun) bool {
+	r := s.MustRun(t.Run)
+	parent, hasParent := s.TaskRun(r.ParentTaskRun)
+	return s.Has(feature.ContinuedCalls) && (r.KeptBy != "" || hasParent && s.IsCall(parent)) && !isDeclaredAtMostOnce(s.Task(t))
 }
 
 // endCallOfAnotherKey is called when the run r has ended.
@@ -92,12 +101,12 @@ func (m *Machine) markCallsAbove(r *state.Run) {
 		if !ok || parent.Tenant != r.Tenant || !s.IsCall(parent) {
 			return
 		}
-		if r = new(*s.MustRun(parent.Run)); r.HasSpentChild || r.ParentTaskRun == "" {
+		if r = new(*s.MustRun(parent.Run)); r.HasSpentChild || r.ParentTaskRun == "" && !s.Has(feature.GuardedCalls) {
 			return
 		}
 		r.HasSpentChild = true
 		s.SetRun(r)
-		if parent.Status == state.Failed || parent.Status == state.Cancelled {
+		if (parent.Status == state.Failed || parent.Status == state.Cancelled) && r.ParentTaskRun != "" && !canBeContinued(s.View, parent) {
 			spent := *parent
 			spent.IsSpent = true
 			s.SetTaskRun(&spent)
@@ -136,27 +145,39 @@ func (m *Machine) keepCallsOfTry(r *state.Run, callID string) (kept []state.Time
 			hasOutcome[ids.ForStep(callID, x.Name, x.Count)] = true
 		}
 	}
+	keepsAll := s.Has(feature.ContinuedCalls)
 	for _, child := range children {
-		hasMark[child.Run] = hasMark[child.Run] || child.IsMarked()
+		hasMark[child.Run] = hasMark[child.Run] || child.IsMarked() && !keepsAll
 	}
+	var needed []*state.ChildKey
 	for _, child := range children {
 		workflow, given := child.Split()
 		flow, exists := s.WorkflowByID(workflow)
-		if step := stepOfChildKey(given); step == "" || hasOutcome[step] || hasMark[child.Run] || !exists || s.MustVersion(flow.Latest).SharedMethod {
+		if !exists || hasMark[child.Run] {
 			continue
 		}
-		call := state.TimerCall{Key: strings.TrimPrefix(child.Key, string(try)), Run: child.Run}
-		if run, isInState := s.Run(child.Run); isInState {
-			call.IsReplaceable = needsNewCall(s.MustTaskRun(run.Tasks[0]))
-			if call.IsUnfinished = !run.Status.Final(); call.IsUnfinished {
-				named := *run
-				named.KeptBy = r.Sticky.ID
-				s.SetRun(&named)
-			}
+		called, step := s.MustVersion(flow.Latest), stepOfChildKey(given)
+		// The next try must know each call that runs at most once, in case a deploy has renamed its step.
+		isNeeded := step != "" && !hasOutcome[step] || keepsAll && (step == "" && called.IsMethod() || IsAtMostOnceMethod(called))
+		if isNeeded && !called.SharedMethod {
+			needed = append(needed, &child)
 		}
-		kept = append(kept, call)
+	}
+	kept = callsForNextRun(s.View, needed)
+	for _, call := range kept {
+		if call.IsUnfinished {
+			named := *s.MustRun(call.Run)
+			named.KeptBy = r.Sticky.ID
+			s.SetRun(&named)
+		}
 	}
 	return kept
+}
+
+// describeKeptCall copies the status of its run r, which is in the state, to a call.
+func describeKeptCall(s state.View, call *state.TimerCall, r *state.Run) {
+	call.IsUnfinished, call.IsReplaceable = !r.Status.Final(), needsNewCall(s.MustTaskRun(r.Tasks[0]))
+	call.HasBegun = call.IsReplaceable && s.Has(feature.ContinuedCalls) && s.Archive(r).HasStepsOrCalls()
 }
 
 // settleKeptCall records the end of the call t in the timer that keeps it. id is the timer's key. It does nothing if the timer is gone.
@@ -169,7 +190,7 @@ func (m *Machine) settleKeptCall(id state.KeyID, t *state.TaskRun) {
 			continue
 		}
 		timer.Calls = slices.Clone(timer.Calls)
-		timer.Calls[at].IsUnfinished, timer.Calls[at].IsReplaceable = false, needsNewCall(t)
+		describeKeptCall(m.st.View, &timer.Calls[at], m.st.MustRun(t.Run))
 		m.setKeyTimer(id, i, timer)
 	}
 }
@@ -181,17 +202,23 @@ func keepsUnfinishedCall(k *state.StoredKey) bool {
 	})
 }
 
-// passCallsToTry makes the calls that a timer has kept the children of its new try.
+// passCallsToTry makes the calls of an earlier try or run the children of the new one.
 func (m *Machine) passCallsToTry(calls []state.TimerCall, try *state.TaskRun) {
 	for _, call := range calls {
 		r, isInState := m.st.Run(call.Run)
 		if isInState { // a failed call can have become spent since, or an operator can have retried it
 			call.IsReplaceable = needsNewCall(m.st.MustTaskRun(r.Tasks[0]))
 		}
-		if call.IsReplaceable {
+		child := state.ChildKey{Key: string(try.ID) + call.Key, Run: call.Run}
+		switch {
+		case !call.IsReplaceable || isFailureKept(m.st.View, try.ID, call.Run):
+			m.st.RestoreChildKey(child.Key, call.Run)
+		case m.st.Has(feature.ContinuedCalls) && MethodOfChild(m.st.View, &child) != nil:
+			m.st.MarkChildKey(child.Key, call.Run, call.HasBegun)
+		default:
 			continue
 		}
-		if m.st.RestoreChildKey(string(try.ID)+call.Key, call.Run); isInState {
+		if isInState {
 			m.st.MoveChildRun(r, try)
 		}
 	}

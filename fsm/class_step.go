@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"iter"
 	"slices"
 	"time"
 
@@ -23,9 +24,10 @@ import (
 //	                           +---------------> failed
 //	                               has raised
 //
-// An ordinary step can also have errors before its outcome, each in an entry of its own. A method that has caught an error and has
-// gone on must take the same path after a lost worker, or it would pay with both the card and the wallet. But a retry must really
-// try the function again. So the errors that functions have raised stay only until an attempt fails.
+// A step can also have errors before its outcome, each in an entry of its own. A method that has caught an error or cancelled a step,
+// and has gone on, must take the same path in each later attempt, or it would pay with both the card and the wallet. So the library
+// stores the error before the next step or call begins. An error that nothing depends on isn't kept: it goes when an attempt fails.
+// The failure of a call of another key gets such an entry too; see class_continued_call.go.
 //
 // An inner step, which the function of another step takes, is an ordinary step with a longer name ([limpetv1.InnerStepName]). A step
 // that yields is an ordinary step whose value is the list of its items. So no rule knows about either.
@@ -51,8 +53,14 @@ func hasInnerStep(c Command) bool {
 	return limpetv1.IsInnerStep(c.GetPutStep().GetStep().GetName()) || limpetv1.IsInnerStep(c.GetForgetStep().GetStep().GetName())
 }
 
+// hasKeptError reports whether a command stores a kind of error that needs [feature.KeptErrors].
+func hasKeptError(c Command) bool {
+	step := c.GetPutStep().GetStep()
+	return step.GetIsKept() || step.GetStatus() > limpetv1.MethodStep_UNSTORABLE
+}
+
 // putStep stores the start, an error or the outcome of a step. The result is Ignored if the step had an outcome already. It
-// has an ID only if a late result was stored, so that the attempt is over.
+// has an ID only if the attempt is over: a late result was stored, or the call is now held in doubt.
 func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	s, step := m.st, c.GetStep()
 	if m.putLateStep(c) {
@@ -63,13 +71,21 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	if stepErrorKind(s.View, step) != 0 {
-		if _, isRepeated := s.StepError(t.ID, step.GetName(), step.GetCount(), step.GetOrder()); isRepeated {
-			return Result{}, nil
+		old, isRepeated := s.StepError(t.ID, step.GetName(), step.GetCount(), step.GetOrder())
+		if !isRepeated {
+			return Result{}, m.storeStep(t, step, nil)
 		}
-		return Result{}, m.storeStep(t, step, nil)
+		if old.IsKept && !step.GetIsKept() && old.ErrorKind != state.StepCallFailed {
+			x := *old
+			x.IsKept = false
+			s.SetMethodStep(&x)
+		}
+		return Result{}, nil
 	}
 	old, exists := s.NamedStep(t.ID, step.GetName(), step.GetCount())
 	switch {
+	case !exists && m.holdStepInDoubt(t, step):
+		return Result{IDs: []string{c.GetTaskRunId()}}, nil
 	case !exists:
 	case old.State != state.StepOpen:
 		return Result{Ignored: true}, nil
@@ -111,7 +127,7 @@ func (m *Machine) findRunningCall(c reportMessage) (*state.TaskRun, *Refusal) {
 	return t, nil
 }
 
-// stepErrorKind returns 0 unless a message contains the error of an ordinary step.
+// stepErrorKind returns 0 unless a message contains an error that isn't the outcome of a step.
 func stepErrorKind(s state.View, step *limpetv1.MethodStep) state.StepErrorKind {
 	switch status := step.GetStatus(); {
 	case !s.Has(feature.StepHistory) || step.GetOrder() <= 0:
@@ -119,13 +135,20 @@ func stepErrorKind(s state.View, step *limpetv1.MethodStep) state.StepErrorKind 
 		return state.StepRaised
 	case status == limpetv1.MethodStep_UNSTORABLE:
 		return state.StepUnstorable
+	case !s.Has(feature.KeptErrors):
+	case status == limpetv1.MethodStep_CANCELLED:
+		return state.StepCancelled
+	case status == limpetv1.MethodStep_CALL_FAILED:
+		return state.StepCallFailed
 	}
 	return 0
 }
 
 // forgetRaisedErrors is called when an attempt has failed, so that the next one runs the functions of these steps again.
 func (m *Machine) forgetRaisedErrors(t state.TaskRunID) {
-	m.st.DeleteMethodSteps(t, func(x *state.DurableStep) bool { return x.ErrorKind == state.StepRaised })
+	m.st.DeleteMethodSteps(t, func(x *state.DurableStep) bool {
+		return x.ErrorKind != 0 && x.ErrorKind != state.StepUnstorable && !x.IsKept
+	})
 }
 
 // markUnusedSteps records the steps that a method hasn't asked for. No rule reads the marks. The result is Ignored if none is new.
@@ -159,6 +182,9 @@ func (m *Machine) markUnusedSteps(c *limpetv1.MarkUnusedSteps) (Result, *Refusal
 // newMethodStep returns the step that a command stores for the current attempt of t. open is its stored start, or nil.
 func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, open *state.DurableStep) *state.DurableStep {
 	x := &state.DurableStep{Task: t.ID, Attempt: t.Attempt, Name: step.GetName(), Count: step.GetCount(), Wall: s.Wall()}
+	if s.Has(feature.StepFolders) && stepErrorKind(s, step) == 0 {
+		x.Folder = folderIDOf(s, t)
+	}
 	if step.GetStatus() == limpetv1.MethodStep_STARTED {
 		x.IsAtMostOnce = true
 		return x
@@ -170,6 +196,7 @@ func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, op
 	}
 	if s.Has(feature.StepHistory) {
 		x.Turn, x.ErrorKind = step.GetOrder(), stepErrorKind(s, step)
+		x.IsKept = x.ErrorKind == state.StepCallFailed || x.ErrorKind != 0 && step.GetIsKept() && s.Has(feature.KeptErrors)
 	}
 	if step.GetStatus() == limpetv1.MethodStep_FAILED || x.ErrorKind != 0 {
 		x.State, x.Error = state.StepFailed, step.GetError()
@@ -179,6 +206,29 @@ func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, op
 		x.Streamed = []byte(droppedText)
 	}
 	return x
+}
+
+func folderIDOf(s state.View, t *state.TaskRun) string {
+	if f := s.ResidentFolder(s.MustRun(t.Run).Sticky.ID); f != nil {
+		return f.ID
+	}
+	return ""
+}
+
+// WhyStepsAreRefused returns a reason if the call t must not use its stored steps, because they may have written into another
+// folder than the key has now.
+func WhyStepsAreRefused(v state.View, t *state.TaskRun) *cause.Reason {
+	if v.CountMethodSteps(t.ID) == 0 {
+		return nil
+	}
+	if current := folderIDOf(v, t); current != "" {
+		for x := range v.MethodSteps(t.ID, 0) {
+			if x.Folder != "" && x.Folder != current {
+				return new(cause.Because(cause.StepFolderGone, limpetv1.StepTitle(x.Name)))
+			}
+		}
+	}
+	return nil
 }
 
 func hasRoomForStepText(s state.View, t state.TaskRunID, more int) bool {
@@ -256,9 +306,9 @@ func hasAtMostOnceStep(s state.View, t state.TaskRunID) bool {
 	return false
 }
 
-// stepsForNextTry returns the steps that a timer keeps after its call t has ended without a commit.
-func stepsForNextTry(s state.View, t state.TaskRunID) (steps []state.DurableStep) {
-	for x := range s.MethodSteps(t, 0) {
+// stepsForNextTry returns copies of the steps of a call that has ended without a commit, for the run that continues it.
+func stepsForNextTry(all iter.Seq[*state.DurableStep]) (steps []state.DurableStep) {
+	for x := range all {
 		kept := *x
 		kept.Task, kept.Attempt, kept.UnusedBy = "", state.EarlierTry, 0
 		steps = append(steps, kept)
@@ -274,11 +324,16 @@ func (m *Machine) passStepsToTry(id state.KeyID, run state.RunID) {
 		return
 	}
 	t, try := k.Timers[i], m.st.MustTaskRun(m.st.MustRun(run).Tasks[0])
-	for _, x := range t.Steps {
-		x.Task = try.ID
-		m.st.SetMethodStep(&x)
-	}
-	m.passCallsToTry(t.Calls, try)
+	m.takeOver(try, t.Steps, t.Calls)
 	t.Steps, t.Calls = nil, nil
 	m.setKeyTimer(id, i, t)
+}
+
+// takeOver gives the new call t the steps and the calls of the run that it continues.
+func (m *Machine) takeOver(t *state.TaskRun, steps []state.DurableStep, calls []state.TimerCall) {
+	for _, x := range steps {
+		x.Task = t.ID
+		m.st.SetMethodStep(&x)
+	}
+	m.passCallsToTry(calls, t)
 }

@@ -12,6 +12,7 @@ import (
 // A stored step can make all later attempts fail: its result couldn't be stored, its value no longer fits its type, or a call that
 // it has made is spent. An operator can then remove the step, with its errors and its calls. Its ID stays the same, so a service
 // with idempotency keys still recognizes a repeated request. Its inner steps stay, because they may have paid.
+// The operator can also remove a single call of another key, so that the next attempt makes a new call.
 //
 // An attempt reads all steps once, so none can be removed while an attempt runs. Neither can a step with an unfinished call: the
 // operator would see that nothing has been paid, and then both this call and the next one would pay.
@@ -31,6 +32,9 @@ func (m *Machine) forgetStep(c *limpetv1.ForgetStep) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	what := "step " + jsonString(limpetv1.StepTitle(c.GetStep().GetName())) + " #" + itoa(c.GetStep().GetCount())
+	if c.GetIsCall() {
+		what = "call " + c.GetStep().GetName()
+	}
 	if c.GetRunId() == "" {
 		what += " of the timer " + jsonString(c.GetTimer())
 	}
@@ -45,21 +49,26 @@ func keysOfForgottenStep(c *limpetv1.ForgetStep) []state.KeyID {
 	return []state.KeyID{state.NewKeyID(state.TenantID(c.GetTenantId()), c.GetSpace(), c.GetKey())}
 }
 
-// forgottenStep recognizes the entries and the calls of one step.
+// forgottenStep recognizes the entries and the calls of one step. If isCall is true, it stands for the call whose run is its name.
 type forgottenStep struct {
 	*limpetv1.StepName
-	id string
+	id     string
+	isCall bool
 }
 
-func newForgottenStep(step *limpetv1.StepName, callID string) forgottenStep {
-	return forgottenStep{step, ids.ForStep(callID, step.GetName(), step.GetCount())}
+func newForgottenStep(c *limpetv1.ForgetStep, callID string) forgottenStep {
+	step := c.GetStep()
+	return forgottenStep{step, ids.ForStep(callID, step.GetName(), step.GetCount()), c.GetIsCall()}
 }
 
 func (f forgottenStep) hasEntry(x *state.DurableStep) bool {
-	return x.Name == f.GetName() && x.Count == f.GetCount()
+	return x.Name == f.GetName() && x.Count == f.GetCount() && f.isCall == (x.ErrorKind == state.StepCallFailed)
 }
 
 func (f forgottenStep) hasCall(child *state.ChildKey) bool {
+	if f.isCall {
+		return string(child.Run) == f.GetName()
+	}
 	_, given := child.Split()
 	return f.id != "" && stepOfChildKey(given) == f.id
 }
@@ -101,6 +110,9 @@ func (f forgottenStep) checkIsIn(s state.View, a *state.Archived) *Refusal {
 }
 
 func (f forgottenStep) refuseUnknown() *Refusal {
+	if f.isCall {
+		return refuse(CodeNotFound, "call", f.GetName(), cause.ForgottenCallUnknown)
+	}
 	return refuse(CodeNotFound, "name", limpetv1.StepTitle(f.GetName()), cause.ForgottenStepUnknown, itoa(f.GetCount()))
 }
 
@@ -129,11 +141,7 @@ func (m *Machine) forgetStepOfRun(c *limpetv1.ForgetStep) *Refusal {
 	case r.IsTimerCall() && r.Status.Final():
 		return refuse(CodeConflict, "run", c.GetRunId(), cause.ForgottenStepOfTry, r.Sticky.Timer, r.Sticky.ID.Name())
 	}
-	a, callID := past.recordOf(s.View, r), string(r.ID)
-	if r.IsTimerCall() {
-		callID = TimerCallID(s.View, r)
-	}
-	f := newForgottenStep(c.GetStep(), callID)
+	a, f := past.recordOf(s.View, r), newForgottenStep(c, CallID(s.View, r))
 	if refusal := f.checkIsIn(s.View, a); refusal != nil {
 		return refusal
 	}
@@ -181,7 +189,7 @@ func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
 	if t.IsHalted() {
 		return refuseWithReason(CodeConflict, "timer", c.GetTimer(), *t.Problem)
 	}
-	f := newForgottenStep(c.GetStep(), t.CallID)
+	f := newForgottenStep(c, t.CallID)
 	if t.IsRunning {
 		try := s.MustRun(t.Run)
 		if refusal := f.checkIsIn(s.View, s.Archive(try)); refusal != nil {
@@ -197,7 +205,7 @@ func (m *Machine) forgetStepOfTimer(c *limpetv1.ForgetStep) *Refusal {
 	}
 	before := len(t.Steps) + len(t.Calls)
 	t.Steps = slices.DeleteFunc(slices.Clone(t.Steps), func(x state.DurableStep) bool { return f.hasEntry(&x) })
-	t.Calls = slices.DeleteFunc(slices.Clone(t.Calls), func(x state.TimerCall) bool { return f.hasCall(&state.ChildKey{Key: x.Key}) })
+	t.Calls = slices.DeleteFunc(slices.Clone(t.Calls), func(x state.TimerCall) bool { return f.hasCall(&state.ChildKey{Key: x.Key, Run: x.Run}) })
 	if len(t.Steps)+len(t.Calls) == before {
 		return f.refuseUnknown()
 	}

@@ -27,6 +27,10 @@ func (m *Machine) putLateStep(c *limpetv1.PutStep) bool {
 		return false
 	}
 	r := s.MustRun(t.Run)
+	if r.ContinuedBy() != "" {
+		next := latestContinuation(s.View, r)
+		return next != nil && m.putLateStepOfCall(s.MustTaskRun(next.Tasks[0]), state.EarlierTry, step)
+	}
 	if !r.IsTimerCall() || !t.Status.Final() {
 		return m.putLateStepOfCall(t, c.GetAttempt(), step)
 	}

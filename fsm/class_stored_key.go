@@ -77,12 +77,19 @@ func (m *Machine) leaveStoredKey(r *state.Run) {
 		t := k.Timers[i]
 		// A run that ends at once hasn't received the timer's steps.
 		if s.CountMethodSteps(r.Tasks[0]) > 0 {
-			t.Steps = stepsForNextTry(s.View, r.Tasks[0])
+			t.Steps = stepsForNextTry(s.MethodSteps(r.Tasks[0], 0))
 		}
 		t.Calls = slices.Concat(t.Calls, m.keepCallsOfTry(r, t.CallID))
-		if m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])) {
-			haltTimer(&t)
-		} else {
+		if s.Has(feature.CallsInDoubt) {
+			t.Doubt, t.Era = r.Doubt, s.Era()
+		}
+		switch {
+		case m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])):
+			haltTimer(&t, cause.Because(cause.TimerHalted))
+		case len(t.Calls) > maxTimerCalls && s.Has(feature.ContinuedCalls):
+			t.Calls = nil
+			haltTimer(&t, cause.Because(cause.TimerCallsTooMany, itoa(maxTimerCalls)))
+		default:
 			pauseTimer(s.View, &t)
 		}
 		m.setKeyTimer(k.ID, i, t)

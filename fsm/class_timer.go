@@ -59,6 +59,7 @@ func changeTimers(s state.View, timers []state.KeyTimer, c *limpetv1.Commit, run
 			delay := time.Duration(x.GetAfterMs()) * time.Millisecond
 			t.DueWall, t.DueAt = max(1, s.Wall()+int64(delay)), max(1, s.Now().Add(delay))
 		}
+		passDoubtToTimer(s, &t, run)
 		next = append(next, t)
 	}
 	if len(next) == 0 {
@@ -116,7 +117,7 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer, seq state.
 		return
 	}
 	if t.WasTriedBeforeImport && isDeclaredAtMostOnce(&p.version.Tasks[0]) {
-		haltTimer(&t)
+		haltTimer(&t, cause.Because(cause.TimerHalted))
 		m.setKeyTimer(id, i, t)
 		return
 	}
@@ -125,7 +126,7 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer, seq state.
 	}
 	t.Run, t.IsRunning, t.Problem = state.RunID(p.spec.GetRunId()), true, nil
 	m.setKeyTimer(id, i, t) // first, because the run can end at once
-	p.position = seq
+	p.position, p.doubt = seq, doubtOfTimer(m.st.View, &t)
 	m.startRun(id.Tenant(), &p)
 	m.passStepsToTry(id, t.Run)
 }
@@ -172,9 +173,9 @@ func pauseTimer(s state.View, t *state.KeyTimer) {
 }
 
 // haltTimer is like pauseTimer, but sets no next try.
-func haltTimer(t *state.KeyTimer) {
+func haltTimer(t *state.KeyTimer, why cause.Reason) {
 	t.Failures++
-	t.IsRunning, t.DueAt, t.Problem = false, 0, new(cause.Because(cause.TimerHalted))
+	t.IsRunning, t.DueAt, t.Problem = false, 0, &why
 }
 
 // setTimerPause lets the timer of the failed run r try again after the pause that its method has asked for. It ignores other runs.
@@ -194,11 +195,14 @@ func (m *Machine) setTimerPause(r *state.Run, pause time.Duration) {
 	}
 }
 
-// TimerCallID returns the ID that the run r shares with the other tries of its timer. It returns an empty string unless the
-// timer exists, and r is its latest try.
-func TimerCallID(v state.View, r *state.Run) string {
+// CallID returns the ID from which the libraries derive the IDs of the steps of the run r. All tries of a timer share it, and so do
+// a failed call and the calls that continue it. For the try of a timer, it is empty unless the timer exists, and r is its latest try.
+func CallID(v state.View, r *state.Run) string {
+	if r.Continuation != nil {
+		return r.Continuation.CallID
+	}
 	if !r.IsTimerCall() {
-		return ""
+		return string(r.ID)
 	}
 	if k, ok := v.StoredKey(r.Sticky.ID); ok {
 		if i := slices.IndexFunc(k.Timers, func(t state.KeyTimer) bool { return t.Run == r.ID }); i >= 0 {

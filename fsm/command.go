@@ -113,6 +113,8 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_PutStep](Traits{Needs: feature.MethodSteps}, Command.GetPutStep, (*Machine).putStep),
 	newCommandInfo[*limpetv1.Command_MarkUnusedSteps](Traits{Needs: feature.StepHistory}, Command.GetMarkUnusedSteps, (*Machine).markUnusedSteps),
 	newCommandInfo[*limpetv1.Command_ForgetStep](Traits{Needs: feature.ForgottenSteps, Remembered: true}, Command.GetForgetStep, (*Machine).forgetStep),
+	newCommandInfo[*limpetv1.Command_SettleHeldCalls](Traits{Needs: feature.CallsInDoubt, Remembered: true}, Command.GetSettleHeldCalls, (*Machine).settleHeldCalls),
+	newCommandInfo[*limpetv1.Command_PutNote](Traits{Needs: feature.KeyNotes}, Command.GetPutNote, (*Machine).putNote),
 	newCommandInfo[*limpetv1.Command_PutLogs](Traits{Output: true, Remembered: true}, Command.GetPutLogs, (*Machine).putLogs),
 	newCommandInfo[*limpetv1.Command_PutChunks](Traits{Output: true}, Command.GetPutChunks, (*Machine).putChunks),
 	newCommandInfo[*limpetv1.Command_PublishMessages](Traits{Needs: feature.Topics, Output: true}, Command.GetPublishMessages, (*Machine).publishMessages),
@@ -245,6 +247,12 @@ func FeatureOf(c Command) feature.Feature {
 	}
 	if f, changesLists := featureOfLists(c); changesLists {
 		return f
+	}
+	if hasKeptError(c) {
+		return feature.KeptErrors
+	}
+	if c.GetForgetStep().GetIsCall() || c.GetTriggerRuns().GetPast() != nil {
+		return feature.ContinuedCalls
 	}
 	if hasInnerStep(c) {
 		return feature.InnerSteps

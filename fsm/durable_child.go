@@ -439,6 +439,10 @@ func resultsOf(v state.View, r *state.Run) (out []state.StepResult, size int) {
 // forgetFailedChildren lets the next attempt of a task start its failed child runs again. Otherwise, the attempt would get
 // the failed runs of the last attempt instead of new ones, and fail too. A durable task keeps those that are steps.
 func (m *Machine) forgetFailedChildren(t state.TaskRunID) {
+	if continuesCalls(m.st.View, m.st.MustTaskRun(t)) {
+		m.releaseFailedCalls(t)
+		return
+	}
 	s, steps := m.st, map[state.RunID]bool{} // steps is never iterated, because the order of a map is random
 	for x := range s.DurableSteps(t) {
 		steps[x.Child] = true

@@ -87,7 +87,7 @@ func (m *Machine) setKeyStage(id state.RunID, stage state.KeyStage) *state.Run {
 
 // mustYieldTurn reports whether t is a call that must not hold its key between two attempts, because no timeout ends its wait.
 func mustYieldTurn(s state.View, t *state.TaskRun) bool {
-	return s.Has(feature.YieldedTurns) && s.IsCall(t) && (s.MustRun(t.Run).IsTimerCall() || s.PauseOf(t) != nil)
+	return s.Has(feature.YieldedTurns) && s.IsCall(t) && (s.MustRun(t.Run).IsTimerCall() || s.PauseOf(t) != nil || t.IsHeldInDoubt())
 }
 
 // isDeferred reports whether the task runs of a run must not get a worker because of its key.

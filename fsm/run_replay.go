@@ -54,6 +54,11 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 	for _, p := range plans {
 		res.IDs = append(res.IDs, m.replayPlannedRun(p, past)...)
 	}
+	for _, p := range plans { // the failed calls that weren't retried just now are continued if their parent asks for them
+		if t := m.st.MustTaskRun(p.Record.Run.Tasks[0]); p.Record.Run.Status.Final() && continuesCalls(m.st.View, t) {
+			m.releaseFailedCalls(t.ID)
+		}
+	}
 	res.Ignored = len(res.IDs) == 0
 	m.addReplayToAudit(c, plans, res)
 	return res, nil
@@ -169,7 +174,11 @@ func (m *Machine) replayPlannedRun(p *ReplayPlan, past pastRuns) []string {
 		switch run := past.findRun(s.View, string(r.Tenant), string(child.Run)); {
 		case child.key == "":
 		case run != nil && IsReplacedInRetry(past.recordOf(s.View, run)):
-			s.ForgetChildKey(child.key, child.Run)
+			if !continuesCalls(s.View, p.Record.Tasks[0]) {
+				s.ForgetChildKey(child.key, child.Run)
+			} else if _, isMarked := s.FailedChild(child.key); !isMarked { // it has failed after its parent had left the state
+				s.MarkChildKey(child.key, child.Run, false)
+			}
 		default:
 			if s.Has(feature.KeptCalls) { // otherwise, the mark of an earlier failure would remove the key after a failed attempt
 				s.ForgetChildKey(child.key, child.Run)

@@ -63,6 +63,8 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 		return reject(cause.Because(cause.CommitNotRepeated))
 	case r.IsTimerCall():
 		return reject(cause.Because(cause.TimerNotRepeated, r.Sticky.Timer))
+	case r.ContinuedBy() != "":
+		return reject(cause.Because(cause.CallWasContinued, string(r.ContinuedBy())))
 	case !r.Status.Final() && (isRetry || endedBy != 0):
 		return reject(cause.Because(cause.RunNotEnded))
 	case isRetry && r.Status == state.Completed:
@@ -224,13 +226,13 @@ func (p *ReplayPlan) countTasksAndFindChildren(own state.View, continuesChildren
 	isStored := map[string]bool{} // never iterated, because the order of a map is random
 	if own.KeepsCalls(a.Tasks[0]) {
 		for _, x := range a.Steps {
-			isStored[ids.ForStep(string(a.Run.ID), x.Name, x.Count)] = true
+			isStored[ids.ForStep(CallID(own, a.Run), x.Name, x.Count)] = true
 		}
 	}
 	for _, child := range a.Children {
 		_, given := child.Split()
 		step := stepOfChildKey(given)
-		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] && (step == "" || !isStored[step]) {
+		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] && (step == "" || !isStored[step]) && mayRetryWithParent(own, a, child) {
 			p.Children = append(p.Children, PlannedChild{Run: child.Run, IsContinued: true, key: child.Unmarked()})
 		}
 	}

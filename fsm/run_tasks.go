@@ -306,6 +306,12 @@ func (m *Machine) cancelTasks(c *limpetv1.CancelTasks, why cause.End) (Result, *
 		}
 		todo = append(todo, t)
 	}
+	for i := 0; i < len(todo) && c.GetIsByTicket() && s.Has(feature.GuardedCalls); i++ {
+		// The user could approve the payment again otherwise.
+		if t := todo[i]; !t.Status.Final() && (s.MustRun(t.Run).HasSpentChild || hasAtMostOnceStep(s.View, t.ID)) {
+			return Result{}, refuse(CodeConflict, "run", string(t.Run), cause.CallBegunAtMostOnce)
+		}
+	}
 	// Programs cancel the IDs from a list of runs, so a free run among them is no error.
 	if !c.GetDiscardState() {
 		todo = slices.DeleteFunc(todo, func(t *state.TaskRun) bool { return s.IsGuarded(s.MustRun(t.Run)) })

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -23,15 +24,17 @@ type runPlan struct {
 	preferredWorker state.WorkerID
 	childKey        string
 	existingRun     state.RunID
-	idempotencyKey  string        // the idempotency key from the workflow's expression, or empty
-	callerKey       string        // the idempotency key that the caller has chosen, or empty
-	keyTaken        bool          // the existing run holds the idempotency key
-	event           *state.Event  // the event that starts the run, or nil
-	filter          *state.Filter // the filter that the event has passed, or nil
-	stickyKey       *state.RunKey // the sticky key, or nil
-	isCleanup       bool          // the run frees the state of its parent run
-	replayed        *state.Run    // the existing run for which a replay plans only the pin, or nil
-	position        state.Seq     // a free position before a waiting run, or 0 for the end; see positionOfRun
+	idempotencyKey  string         // the idempotency key from the workflow's expression, or empty
+	callerKey       string         // the idempotency key that the caller has chosen, or empty
+	keyTaken        bool           // the existing run holds the idempotency key
+	event           *state.Event   // the event that starts the run, or nil
+	filter          *state.Filter  // the filter that the event has passed, or nil
+	stickyKey       *state.RunKey  // the sticky key, or nil
+	isCleanup       bool           // the run frees the state of its parent run
+	replayed        *state.Run     // the existing run for which a replay plans only the pin, or nil
+	position        state.Seq      // a free position before a waiting run, or 0 for the end; see positionOfRun
+	continued       *continuedCall // the failed call that the trigger names, or nil
+	doubt           time.Duration  // of a timer's try
 }
 
 func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
@@ -40,6 +43,9 @@ func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	plans, refusal := m.planEachRun(tenant, c.GetRuns(), 0)
+	for i := 0; i < len(plans) && refusal == nil; i++ {
+		refusal = m.planContinuation(c, &plans[i])
+	}
 	if refusal == nil {
 		refusal = m.checkRoomForRuns(tenant, plans)
 	}
@@ -102,6 +108,7 @@ func (m *Machine) startPlannedRuns(tenant state.TenantID, plans []runPlan) Resul
 			res.Taken = append(res.Taken, i)
 		}
 		if p.existingRun != "" {
+			m.findFailedCallAgain(p)
 			res.IDs = append(res.IDs, string(p.existingRun))
 			continue
 		}
@@ -116,7 +123,8 @@ func (m *Machine) startPlannedRuns(tenant state.TenantID, plans []runPlan) Resul
 func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPlan, *Refusal) {
 	p, refusal := m.planRunOfAnyCaller(tenant, spec)
 	if refusal == nil && p.existingRun == "" {
-		refusal = cmp.Or(checkNotTimerOnly(m.st.View, "method", p.version), checkTryHasNotEnded(m.st.View, spec))
+		refusal = cmp.Or(checkNotTimerOnly(m.st.View, "method", p.version), checkTryHasNotEnded(m.st.View, spec),
+			checkCallerHasNotEnded(m.st.View, spec, p.version))
 	}
 	return p, refusal
 }
@@ -256,6 +264,10 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	}
 	r.Key, r.Cleanup, r.Sticky = cmp.Or(p.idempotencyKey, p.callerKey), p.isCleanup, p.stickyKey
 	r.Unrecorded = r.Sticky != nil && isUnrecorded(s.View, v)
+	if s.RestoredWall() != 0 {
+		r.Doubt = cmp.Or(p.doubt, doubtOfParent(s.View, tenant, spec))
+	}
+	p.continued.describe(r)
 	if p.event != nil {
 		r.EventID, r.EventKey = p.event.ID, p.event.Key
 	}
@@ -271,6 +283,9 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	}
 	s.SetRun(r)
 	m.reserveIdempotencyKeys(r, p)
+	if p.continued != nil {
+		s.ForgetChildKey(p.childKey, p.continued.run)
+	}
 	if p.childKey != "" {
 		s.AddChildKey(p.childKey, r.ID)
 	}
@@ -280,6 +295,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		m.pinRun(newPin(s.View, r, keyWorker, state.PinKey))
 	}
 	m.createTaskRuns(r, v, spec.GetVerdict())
+	m.continueCall(p.continued, r)
 }
 
 // startRootTasks starts the task runs that have no parents. All task runs of the run must exist before, because

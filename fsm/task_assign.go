@@ -63,6 +63,7 @@ func (m *Machine) assign(c *limpetv1.Assign) (Result, *Refusal) {
 	if refusal := m.assignTaskRun(t, &a); refusal != nil {
 		return Result{}, refusal
 	}
+	m.holdMethodInDoubt(t.ID)
 	return Result{IDs: []string{string(t.ID), string(w.ID)}}, nil
 }
 

@@ -508,6 +508,14 @@ func (m *Machine) returnAfterPause(t *state.TaskRun, why endReason, pause time.D
 	m.endAttempt(t, &next, attemptLost)
 }
 
+// holdInDoubt takes a call away from its worker until an operator settles it. This uses up no retry.
+func (m *Machine) holdInDoubt(t *state.TaskRun, why cause.Reason) {
+	next := *t
+	m.st.NextAttempt(&next, taskevent.Event{Kind: taskevent.Reassigned, Worker: string(t.Worker), Why: &why})
+	next.Status, next.Why, next.ExecuteBy, next.Deadline = state.Backoff, &why, 0, 0
+	m.endAttempt(t, &next, attemptLost)
+}
+
 // evictTaskRun takes a durable task away from its worker. If mustWait is true, the task run has no timeout and waits
 // until one of its steps ends, or until checkAt if that isn't 0. Otherwise, it is queued at once.
 func (m *Machine) evictTaskRun(t *state.TaskRun, why taskevent.Event, mustWait bool, checkAt state.Instant) {

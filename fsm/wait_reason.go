@@ -71,6 +71,8 @@ func WaitCode(t *state.TaskRun) cause.Code {
 		return cause.ConditionsPending
 	case t.Status == state.Blocked:
 		return cause.FailurePending
+	case t.IsHeldInDoubt():
+		return t.Why.Code
 	case isInCrashPause(t):
 		return cause.CrashPause
 	case t.Status == state.Backoff:
@@ -107,6 +109,8 @@ func unqueuedReason(v state.View, t *state.TaskRun) cause.Reason {
 		return cause.Because(code, event...).From(waits...)
 	case cause.RetryBackoff, cause.CrashPause:
 		return cause.Because(code, itoa(t.Attempt-1), formatDuration(t.Deadline.Sub(v.Now()))).From(lastEndReason(t).reason())
+	case cause.StepInDoubt:
+		return cause.Because(code, t.Why.Args[0])
 	case cause.DispatchedNotStarted:
 		return cause.Because(code, string(t.Worker))
 	default:

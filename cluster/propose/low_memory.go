@@ -81,7 +81,7 @@ func reserveFor(cmd fsm.Command, size int, view func() state.View) memoryReserve
 		return reserveLarge
 	case *limpetv1.Command_ForgetStep: // it returns a call from the history
 		return reserveLarge
-	case *limpetv1.Command_RegisterWorker, *limpetv1.Command_PutWorkerLabels, *limpetv1.Command_PutStep:
+	case *limpetv1.Command_RegisterWorker, *limpetv1.Command_PutWorkerLabels, *limpetv1.Command_PutStep, *limpetv1.Command_PutNote:
 		return reserveSmall
 	}
 	return reserveNone

@@ -318,7 +318,7 @@ func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 		switch p.GetCode() {
 		case limpetv1.ProblemTimerFails, limpetv1.ProblemTimerWaits:
 			noun = "method"
-		case limpetv1.ProblemCallsTimeOut, limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait:
+		case limpetv1.ProblemCallsTimeOut, limpetv1.ProblemTimersLate, limpetv1.ProblemCallsWait, limpetv1.ProblemCallsHeld:
 			noun = "class"
 		case limpetv1.ProblemKeysStuck:
 			noun = "class or key space"
@@ -355,6 +355,8 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 		return describeLongWait(p)
 	case limpetv1.ProblemKeysStuck:
 		return "has keys that can't be saved; they lose their changes if their worker stops; see `limpet key list --state stuck`"
+	case limpetv1.ProblemCallsHeld:
+		return fmt.Sprintf("has %d call(s) that are held after a restore, because they may have paid since the backup; see `limpet step held`", p.GetCalls())
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case limpetv1.ProblemCallsTimeOut:

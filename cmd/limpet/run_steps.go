@@ -50,7 +50,7 @@ func newListSteps(c *client) *cobra.Command {
 
 A step of a call is a function that its method has run with limpet.step. An ordinary step appears when it has returned. A step that runs at most once appears as RUNNING when it begins, and becomes INTERRUPTED if its attempt ends without an outcome. The JSON has the step_id.
 
-An ordinary step can also have errors, each in a line of its own. RAISED means that its function has raised the error, and that the method has gone on. UNSTORABLE means that its function has returned a result that can't be stored. A step is unused if its call has completed without asking for it.
+A step can also have errors, each in a line of its own. RAISED means that its function has raised the error, and that the method has gone on. CANCELLED means that the method has cancelled it, and CALL_FAILED that a call of another key has failed, before the method went on. UNSTORABLE means that its function has returned a result that can't be stored. A step is unused if its call has completed without asking for it.
 
 A step of a durable task is a wait, a child run, or a value that the task remembers.
 
@@ -125,7 +125,7 @@ func failsInLaterAttempts(x *limpetv1.StepInfo) bool {
 // stepAttempt names the attempt that has run the step of a method.
 func stepAttempt(x *limpetv1.StepInfo) string {
 	if x.GetAttempt() == 0 {
-		return "an earlier try of the timer"
+		return "an earlier run"
 	}
 	return fmt.Sprint("attempt ", x.GetAttempt())
 }

@@ -88,6 +88,8 @@ const (
 	PausedUntil          Code = "WORKFLOW_PAUSED/UNTIL"
 	RetryBackoff         Code = "RETRY_BACKOFF"
 	CrashPause           Code = "RETRY_BACKOFF/LOST_WORKERS"
+	StepInDoubt          Code = "HELD_IN_DOUBT"
+	MethodInDoubt        Code = "HELD_IN_DOUBT/METHOD"
 	DispatchedNotStarted Code = "DISPATCHED_NOT_STARTED"
 	WorkerSuspect        Code = "WORKER_SUSPECT"
 
@@ -571,6 +573,15 @@ const (
 	ForgottenStepHasCall  Code = "STEP_IN_USE/CALL"
 	ForgottenStepOfTry    Code = "STEP_OF_TIMER"
 	TimerUnknown          Code = "TIMER_UNKNOWN"
+	ForgottenCallUnknown  Code = "STEP_UNKNOWN/CALL"
+	CallAfterEnd          Code = "STEP_CALL_AFTER_TRY/METHOD"
+	CallRecordNeeded      Code = "CALL_RECORD_NEEDED"
+	CallWasContinued      Code = "CALL_WAS_CONTINUED"
+	TimerCallsTooMany     Code = "TIMER_HALTED/CALLS"
+	StepFolderGone        Code = "STEP_FOLDER_GONE"
+	CallBegunAtMostOnce   Code = "CALL_BEGUN_AT_MOST_ONCE"
+	NoteWithoutState      Code = "NOTE_WITHOUT_STATE"
+	HeldMethodInterrupted Code = "HELD_METHOD_INTERRUPTED"
 )
 
 // Codes for the line of calls of a key. CallsInLine has one of the codes for the call at the front as its cause.
@@ -579,6 +590,7 @@ const (
 	FrontRuns           Code = "FRONT_CALL/RUNS"
 	FrontLoads          Code = "FRONT_CALL/LOADS"
 	FrontInBackoff      Code = "FRONT_CALL/BACKOFF"
+	FrontInDoubt        Code = "FRONT_CALL/HELD"
 	FrontInCrashPause   Code = "FRONT_CALL/LOST_WORKERS"
 	FrontWaitsForSlot   Code = "FRONT_CALL/SLOT"
 	FrontWaitsForWorker Code = "FRONT_CALL/WORKER"

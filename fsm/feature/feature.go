@@ -350,6 +350,18 @@ var (
 	WaitsFailAfterDrops = Feature{11, "waits that fail after dropped events"}
 	// StuckKeys keeps a class's free run going until it succeeds. If a free run keeps failing, other keys leave in place of its key.
 	StuckKeys = Feature{11, "keys that stay until they are saved"}
+	// KeptErrors keeps the errors of steps, cancelled steps and failed calls after a failed attempt, if the library asks for it.
+	KeptErrors = Feature{11, "errors of steps and calls that stay for good"}
+	// ContinuedCalls lets a retry continue a failed call with its steps, and all tries of a timer find all its calls.
+	ContinuedCalls = Feature{11, "failed calls that continue with their steps"}
+	// StepFolders records the key's folder with each step.
+	StepFolders = Feature{11, "steps that belong to a folder"}
+	// CallsInDoubt holds at-most-once work after a restore, if it may have been done since the backup.
+	CallsInDoubt = Feature{11, "calls that are held after a restore"}
+	// GuardedCalls keeps a ticket from cancelling a call that has begun a step that runs at most once.
+	GuardedCalls = Feature{11, "calls that a ticket can't cancel"}
+	// KeyNotes stores a note with a key before the commit of its call.
+	KeyNotes = Feature{11, "notes of keys"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -25,6 +25,8 @@ const (
 	softDiskText        = "its key {1q} waits for up to {3} more for its SOFT folder on disk {2}"
 	diskGoneText        = ", whose last worker {4q} left {5} ago"
 	diskBusyText        = ", where no worker can take it now: {*; }"
+	stepInDoubtText     = "the call is held after a restore, because its step {1q} runs at most once, and may have run since the backup"
+	methodInDoubtText   = "the call is held after a restore, because its method runs at most once, and may have run since the backup"
 	newCursorHint       = "subscribe without a cursor to read the messages that are still stored"
 )
 
@@ -129,6 +131,15 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.CallStepErrorsTooMany: {"the call can store {1} errors of ordinary steps, with {2} MiB together", "catch the error inside the step's function, and return a value"},
 	cause.StepCallAfterTry:      {text: "the try of the timer has ended, so its step can't call other keys any more"},
 	cause.MethodTimerOnly:       {"only the timers of its key can call this method, because it has the option timer_only", "call a method that sets the timer"},
+	cause.CallAfterEnd:          {text: "the calling method has failed, and a later try or call has taken over, so it can't call other keys any more"},
+	cause.CallRecordNeeded:      {text: "continues the failed call {1}, which has left the nodes' memory"},
+	cause.CallWasContinued:      {"was continued by the call {1}, which has its steps now", "use that run instead"},
+	cause.TimerCallsTooMany:     {text: "its failed tries have made more than {1} different calls of other keys, which is the limit; give the calls the same arguments in each try, or make fewer in one timer, and then cancel or replace the timer in a method"},
+	cause.StepFolderGone:        {text: "the key has got a new, empty folder since the step {1q} was stored, so the files that its function wrote are gone; start a new call, set the timer again, or use `limpet step forget` for each step that may run again"},
+	cause.CallBegunAtMostOnce:   {"has begun work that runs at most once, such as a payment, so a ticket can't cancel it", "wait for its result"},
+	cause.NoteWithoutState:      {text: "must be a call of a stored class"},
+	cause.HeldMethodInterrupted: {text: "an operator has marked it as interrupted after a restore"},
+	cause.ForgottenCallUnknown:  {"is no call that this call or timer has made and kept", "the error of its latest attempt names these calls"},
 	cause.ForgottenStepUnknown:  {"no step with this name and the count {1} is stored", "`limpet run steps` lists the steps of a call or of a timer's latest try; for the step `tool > pay`, write `pay --in 1:tool`"},
 	cause.ForgottenStepInUse:    {"can't be forgotten while an attempt is running", "try again after the attempt, or end it with `limpet run cancel {1}`"},
 	cause.ForgottenStepHasCall:  {"has an unfinished call of another key, which can still take effect", "wait for its end, or use `limpet run cancel {1}`"},
@@ -170,6 +181,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.CallsInLine:         {text: "{1 call waits|calls wait} behind `{2}`, which {*}"},
 	cause.FrontRuns:           {text: "has run for {1}"},
 	cause.FrontLoads:          {text: "has run for {1}, including the time to load the key"},
+	cause.FrontInDoubt:        {text: "is held after a restore"},
 	cause.FrontInCrashPause:   {text: "has lost several workers, and is tried again in {1}"},
 	cause.FrontInBackoff:      {text: "has failed, and is tried again in {1}"},
 	cause.FrontWaitsForSlot:   {text: "waits for a free slot on {1}"},
@@ -205,6 +217,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.RateTooLow:           {text: "the task needs {2} units of the rate limit {1q}, which allows only {3}"},
 	cause.WorkflowPaused:       {text: "the workflow {1q} is paused; run `limpet workflow unpause {1}`"},
 	cause.PausedUntil:          {text: "the workflow {1q} is paused, and the run is cancelled in {2}; run `limpet workflow unpause {1}`"},
+	cause.StepInDoubt:          {text: stepInDoubtText},
+	cause.MethodInDoubt:        {text: methodInDoubtText},
 	cause.CrashPause:           {text: "the call has lost several workers, and may be what crashes them ({*}); the next attempt starts in {2}"},
 	cause.RetryBackoff:         {text: "the last attempt failed ({*}); the next attempt starts in {2}"},
 	cause.WorkerSuspect:        {text: "is on worker {1}, which has been disconnected for {2} ({*})"},

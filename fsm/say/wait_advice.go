@@ -186,6 +186,11 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Wait, "the last attempt failed, and the next attempt starts in {2}", "the pause between attempts has ended", diagnosticCommand("limpet run get {run} --events"),
 		"The last attempt failed, and the task has retries left. The task sets the pause between attempts. Check the error of the attempt.",
 	},
+	cause.StepInDoubt: {
+		Blocked, stepInDoubtText, "an operator releases the call, or marks its work as interrupted", diagnosticCommand("limpet step held"),
+		"A restored backup doesn't know what has happened since it was taken. Check whether the step or method has taken effect, for example by its ID at your bank. If it hasn't, use `limpet step release RUN`, and otherwise `limpet step interrupt RUN`. The key's other calls go on meanwhile.",
+	},
+	cause.MethodInDoubt: {Blocked, methodInDoubtText, "an operator releases the call, or marks its work as interrupted", diagnosticCommand("limpet step held"), ""},
 	cause.CrashPause: {
 		Wait, "the call has lost several workers, and the next attempt starts in {2}", "the pause between attempts has ended", diagnosticCommand("limpet run get {run} --events"),
 		"A call may be what crashes its workers, so it pauses from its second lost worker on, for longer each time, until it fails by the setting max-requeues. Read the last lines in the logs of these workers.",

@@ -23,6 +23,7 @@ func (v View) Check() []string {
 	c.checkClassKeeps()
 	c.checkKeyDeletions()
 	c.checkRuns()
+	c.checkHeldCalls()
 	c.checkClaims()
 	c.checkBatches()
 	c.checkTotalSizes()

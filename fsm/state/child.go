@@ -2,8 +2,10 @@ package state
 
 import (
 	"iter"
+	"slices"
 	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
@@ -21,9 +23,47 @@ func (x *ChildKey) Fields(c *codec.Codec) {
 	codec.Str(c, 2, &x.Run)
 }
 
-// failedMark follows the ID of the task run in the key of a failed child run that has left the state. No trigger finds such
-// a key, so the task's next attempt starts a new run. But a retry of the parent's run continues the failed one.
-const failedMark = "failed/"
+// A mark follows the ID of the task run in a second key of a failed child run. The run gets this key when it leaves the state, or
+// when its calling method may continue it (fsm/class_continued_call.go). If only the marked key is left, the task's next trigger
+// starts a new run. A retry of the parent's run continues the failed one.
+const (
+	failedMark = "failed/"
+	// begunMark replaces failedMark for a call with steps or calls of its own, which a new run needs.
+	begunMark = "begun/"
+)
+
+// Continuation links the runs of a call that has failed, and was continued in a new run.
+type Continuation struct {
+	// CallID is the ID of the first run.
+	CallID string
+	// Next is the run that continues this one, or empty.
+	Next RunID
+}
+
+// Fields implements codec.Object.
+func (x *Continuation) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &x.CallID)
+	codec.Str(c, 2, &x.Next)
+}
+
+// ContinuedBy returns the run that continues r, or an empty ID.
+func (r *Run) ContinuedBy() RunID {
+	if r.Continuation == nil {
+		return ""
+	}
+	return r.Continuation.Next
+}
+
+// HasStepsOrCalls reports whether a call has stored a step, or has started a run outside of its hooks.
+func (a *Archived) HasStepsOrCalls() bool {
+	return len(a.Steps) > 0 || slices.ContainsFunc(a.Children, func(x *ChildKey) bool { return !x.IsOfHook() })
+}
+
+// IsOfHook reports whether a hook of a class has started the run.
+func (x *ChildKey) IsOfHook() bool {
+	_, given := x.Split()
+	return strings.HasPrefix(given, limpetv1.HookChildKeyPrefix)
+}
 
 // Parent returns the task run that has spawned the run.
 func (x *ChildKey) Parent() TaskRunID {
@@ -34,11 +74,14 @@ func (x *ChildKey) Parent() TaskRunID {
 // Unmarked returns the key by which a trigger finds the run.
 func (x *ChildKey) Unmarked() string {
 	parent, rest, _ := strings.Cut(x.Key, "/")
-	return parent + "/" + strings.TrimPrefix(rest, failedMark)
+	return parent + "/" + strings.TrimPrefix(strings.TrimPrefix(rest, failedMark), begunMark)
 }
 
-// IsMarked reports whether the key belongs to a failed run that has left the state.
+// IsMarked reports whether the key is the second key of a failed run.
 func (x *ChildKey) IsMarked() bool { return x.Key != x.Unmarked() }
+
+// HasBegun reports whether the key is marked, and its call had steps or calls.
+func (x *ChildKey) HasBegun() bool { return x.Key == markedChildKey(x.Unmarked(), begunMark) }
 
 // Split returns the run's workflow, and the part of the key that the parent has chosen.
 func (x *ChildKey) Split() (workflow WorkflowID, given string) {
@@ -102,8 +145,32 @@ func (r *Run) GivenChildKey() string {
 	return strings.TrimPrefix(r.ChildKey, string(r.ParentTaskRun)+"/"+string(r.Workflow)+"/")
 }
 
-// markedChildKey returns the key of a failed child run after it has left the state.
-func markedChildKey(key string) string { return strings.Replace(key, "/", "/"+failedMark, 1) }
+func markedChildKey(key, mark string) string { return strings.Replace(key, "/", "/"+mark, 1) }
+
+// FailedChild returns the marked key that belongs to an unmarked one, which can be empty.
+func (v View) FailedChild(key string) (ChildKey, bool) {
+	if key == "" {
+		return ChildKey{}, false
+	}
+	for _, mark := range [...]string{failedMark, begunMark} {
+		if run, ok := v.ChildRun(markedChildKey(key, mark)); ok {
+			return ChildKey{markedChildKey(key, mark), run}, true
+		}
+	}
+	return ChildKey{}, false
+}
+
+// MarkChildKey stores or replaces the marked key that belongs to key. It leaves key itself as it is.
+func (s *State) MarkChildKey(key string, run RunID, hasBegun bool) {
+	if old, ok := s.FailedChild(key); ok {
+		s.deleteChildKey(old.Key)
+	}
+	if hasBegun {
+		s.AddChildKey(markedChildKey(key, begunMark), run)
+	} else {
+		s.AddChildKey(markedChildKey(key, failedMark), run)
+	}
+}
 
 // DeleteMarkedChildKeys deletes all keys of a task run's failed child runs that have left the state.
 func (s *State) DeleteMarkedChildKeys(t TaskRunID) {
@@ -240,7 +307,7 @@ func (s *State) RestoreChildKey(key string, run RunID) {
 
 // ForgetChildKey deletes the dedupe key of a spawned run, unless another run has the key. Its parent can then spawn it again.
 func (s *State) ForgetChildKey(key string, run RunID) {
-	for _, k := range []string{key, markedChildKey(key)} {
+	for _, k := range []string{key, markedChildKey(key, failedMark), markedChildKey(key, begunMark)} {
 		if holder, _ := s.ChildRun(k); holder == run {
 			s.deleteChildKey(k)
 		}

@@ -10,7 +10,7 @@ import (
 // [DurableStep] of the kind [StepOfMethod]. So they are counted, saved and archived in the same way. The rules for durable tasks
 // don't see such a log, because [View.DurableLog] hides it. fsm/class_step.go explains the rules.
 
-// EarlierTry is the attempt of a step that an earlier try of its timer has run.
+// EarlierTry is the attempt of a step that an earlier try of its timer has run, or the failed call that its call continues.
 const EarlierTry = -1
 
 // StepErrorKind is the cause of an ordinary step's error.
@@ -21,6 +21,10 @@ const (
 	StepRaised StepErrorKind = iota + 1
 	// StepUnstorable means that the function has returned a result that can't be stored.
 	StepUnstorable
+	// StepCancelled means that the method has cancelled the step, and has gone on.
+	StepCancelled
+	// StepCallFailed is no step. The call whose run is in Name has failed, and the method has gone on.
+	StepCallFailed
 )
 
 // Value returns the result of a method's step as JSON, or the details of its error.

@@ -36,10 +36,26 @@ type StoredKey struct {
 	Backlog *BacklogPlace
 	// Folder is nil if the key has none. Read it with [View.FolderOf].
 	Folder *KeyFolder
+	// Note is nil unless a call has stored one, and hasn't committed since.
+	Note *KeyNote
+}
+
+// KeyNote is JSON that the call Run has stored with its key; see fsm/class_note.go.
+type KeyNote struct {
+	Run  RunID
+	JSON string
+}
+
+// Fields implements codec.Object.
+func (n *KeyNote) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &n.Run)
+	codec.Str(c, 2, &n.JSON)
 }
 
 // IsEmpty reports whether the key has nothing that is worth storing.
-func (k *StoredKey) IsEmpty() bool { return k.Version == "" && len(k.Timers) == 0 && k.Folder == nil }
+func (k *StoredKey) IsEmpty() bool {
+	return k.Version == "" && len(k.Timers) == 0 && k.Folder == nil && k.Note == nil
+}
 
 // Fields implements codec.Object.
 func (k *StoredKey) Fields(c *codec.Codec) {
@@ -57,6 +73,7 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Subs(c, 12, &k.Lists)
 	codec.Opt(c, 13, &k.Folder)
 	codec.Num(c, 14, &k.Keep)
+	codec.Opt(c, 15, &k.Note)
 }
 
 // StoredField is a top-level field of a state.
@@ -128,11 +145,14 @@ type KeyTimer struct {
 	WasTriedBeforeImport bool
 	// Steps contains the steps of the earlier tries. While a try is running, its task run has them instead.
 	Steps []DurableStep
-	// Calls is like Steps, for the calls of other keys that steps without an outcome have made; see fsm/class_kept_call.go.
+	// Calls is like Steps, for the calls of other keys; see fsm/class_kept_call.go.
 	Calls []TimerCall
+	// Doubt is like [Run.Doubt]. It includes all restores up to Era, in which the timer was set or last tried. Since level 11.
+	Doubt time.Duration
+	Era   int64
 }
 
-// TimerCall is a call that a step has made in an earlier try of a timer.
+// TimerCall is a call that an earlier try of a timer has made.
 type TimerCall struct {
 	// Key is the call's [ChildKey], without the task run at its beginning.
 	Key string
@@ -141,6 +161,8 @@ type TimerCall struct {
 	IsUnfinished bool
 	// IsReplaceable is true if the run had failed or was cancelled when the timer last saw it, and a new run may take its place.
 	IsReplaceable bool
+	// HasBegun is true if such a run had steps or calls of its own.
+	HasBegun bool
 }
 
 // Fields implements codec.Object.
@@ -149,10 +171,13 @@ func (x *TimerCall) Fields(c *codec.Codec) {
 	codec.Str(c, 2, &x.Run)
 	codec.Flag(c, 3, &x.IsUnfinished)
 	codec.Flag(c, 4, &x.IsReplaceable)
+	codec.Flag(c, 5, &x.HasBegun)
 }
 
-// IsHalted reports whether the timer has no further try, because its method runs at most once.
-func (t *KeyTimer) IsHalted() bool { return t.Problem != nil && t.Problem.Code == cause.TimerHalted }
+// IsHalted reports whether the timer has no further try.
+func (t *KeyTimer) IsHalted() bool {
+	return t.Problem != nil && (t.Problem.Code == cause.TimerHalted || t.Problem.Code == cause.TimerCallsTooMany)
+}
 
 // KeepsFailing reports whether the timer needs an operator. It is part of the log's meaning, because of [ByFailingMethod].
 func (t *KeyTimer) KeepsFailing() bool {
@@ -176,6 +201,8 @@ func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Flag(c, 12, &t.WasTriedBeforeImport)
 	codec.Subs(c, 13, &t.Steps)
 	codec.Subs(c, 14, &t.Calls)
+	codec.Num(c, 15, &t.Doubt)
+	codec.Num(c, 16, &t.Era)
 }
 
 // deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.
@@ -259,6 +286,9 @@ func (k *StoredKey) Cost() int {
 	n := eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.SizeWithLists()
 	if k.Folder != nil {
 		n += eachFolder
+	}
+	if k.Note != nil {
+		n += eachField + len(k.Note.JSON)
 	}
 	for i := range k.Lists {
 		n += eachList + len(k.Lists[i].Name)

@@ -188,6 +188,10 @@ type DurableStep struct {
 	ErrorKind StepErrorKind
 	// UnusedBy is one more than the attempt that has returned without asking for the step, or 0.
 	UnusedBy int32
+	// IsKept is true for an error that stays when an attempt fails.
+	IsKept bool
+	// Folder is the ID of the folder that the key had when the start or the outcome was stored, or empty.
+	Folder string
 }
 
 // Values of [DurableStep.Unasked].
@@ -255,6 +259,8 @@ func (x *DurableStep) Fields(c *codec.Codec) {
 	codec.Num(c, 26, &x.Turn)
 	codec.Num(c, 27, &x.ErrorKind)
 	codec.Num(c, 28, &x.UnusedBy)
+	codec.Flag(c, 29, &x.IsKept)
+	codec.Str(c, 30, &x.Folder)
 }
 
 // StepResult is the value of a memo, or the output of one task of a child run.

@@ -58,6 +58,8 @@ func (s *State) indexTask(t *TaskRun) {
 		s.enterQueue(t)
 	case t.Status == Evicted:
 		tablesOf(s.View).evictedTasks++
+	case t.IsHeldInDoubt():
+		tablesOf(s.View).tasksInDoubt.Set(tenantTaskKey{t.Tenant, t.ID})
 	}
 }
 
@@ -147,6 +149,8 @@ func (s *State) unindexTask(t *TaskRun) {
 		s.leaveQueue(t)
 	case t.Status == Evicted:
 		tablesOf(s.View).evictedTasks--
+	case t.IsHeldInDoubt():
+		tablesOf(s.View).tasksInDoubt.Delete(tenantTaskKey{t.Tenant, t.ID})
 	}
 }
 

@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -19,7 +20,8 @@ const (
 	Blocked Status = iota
 	// Queued means that the task run waits for a worker.
 	Queued
-	// Backoff means that an attempt has failed and the next one has not been queued yet.
+	// Backoff means that an attempt has failed and the next one has not been queued yet. A call that is held in doubt has this
+	// status too, without a deadline.
 	Backoff
 	// Assigned means that the task run was assigned to a worker that has not reported STARTED.
 	Assigned
@@ -125,6 +127,11 @@ type Run struct {
 	HasSpentChild bool
 	// KeptBy is the key whose timer keeps this unfinished call between two tries, or empty; see [TimerCall].
 	KeptBy KeyID
+	// Continuation is nil unless this call continues a failed call, or a later call continues it.
+	Continuation *Continuation
+	// Doubt is 0 unless the run may have been done between a backup and its restore. It is how long before the restore that can have
+	// happened; see fsm/class_doubt.go.
+	Doubt time.Duration
 	// CleanupRun is the latest run that frees the state of this run, or empty.
 	CleanupRun RunID
 	// ReleasedFrom is the worker that may have state of the run although the pin was removed. It is empty after the
@@ -197,6 +204,8 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Flag(c, 84, &r.Unrecorded)
 	codec.Flag(c, 85, &r.HasSpentChild)
 	codec.Str(c, 86, &r.KeptBy)
+	codec.Opt(c, 87, &r.Continuation)
+	codec.Num(c, 88, &r.Doubt)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all
@@ -290,12 +299,15 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	isKept := hasParent && s.KeepsCalls(p)
 	// The next try of a timer must learn from the mark that it needs a new call.
 	isCancelledInTry := isKept && r.Status == Cancelled && !a.Tasks[0].IsSpent && s.MustRun(p.Run).IsTimerCall()
+	hasBegun := isKept && s.Has(feature.ContinuedCalls) && a.HasStepsOrCalls()
+	if failed, ok := s.FailedChild(r.ChildKey); ok && failed.Run == id && hasBegun {
+		s.MarkChildKey(r.ChildKey, id, hasBegun)
+	}
 	if r.ChildKey != "" && (!hasParent || mayStartAgain || isCancelledInTry) {
 		if child, _ := tablesOf(s.View).runsByDedupeKey.Get(r.ChildKey); child == id {
 			isMarked := hasParent && s.Has(feature.RunRetries)
 			if isMarked {
-				s.deleteChildKey(markedChildKey(r.ChildKey))
-				s.AddChildKey(markedChildKey(r.ChildKey), id)
+				s.MarkChildKey(r.ChildKey, id, hasBegun)
 			}
 			// A retried parent may not have asked for the child yet that was retried with it. A call gets the failure again
 			// after a lost worker.
@@ -350,11 +362,9 @@ func (s *State) ReturnRun(a *Archived) {
 	for _, child := range a.Children {
 		s.RestoreChildKey(child.Key, child.Run)
 	}
-	if marked := markedChildKey(r.ChildKey); r.ChildKey != "" {
-		if child, _ := s.ChildRun(marked); child == r.ID {
-			s.deleteChildKey(marked)
-			s.RestoreChildKey(r.ChildKey, r.ID)
-		}
+	if failed, ok := s.FailedChild(r.ChildKey); ok && failed.Run == r.ID {
+		s.deleteChildKey(failed.Key)
+		s.RestoreChildKey(r.ChildKey, r.ID)
 	}
 }
 

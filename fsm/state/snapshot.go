@@ -84,6 +84,7 @@ type snapshotHeader struct {
 
 	MovedByRestores int64
 	RestoredAt      Instant
+	RestoredWall    int64
 }
 
 // Fields implements codec.Object.
@@ -102,6 +103,7 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 12, &h.ValueSum)
 	codec.Num(c, 13, &h.MovedByRestores)
 	codec.Num(c, 14, &h.RestoredAt)
+	codec.Num(c, 15, &h.RestoredWall)
 }
 
 // visitRecords visits all objects of the state in the order of a snapshot.
@@ -111,7 +113,7 @@ func (v View) visitRecords(visit recordVisitor) error {
 		Format: snapshotFormat(t.level), Seq: t.seq, Instant: t.stamp.Instant, Wall: t.stamp.Wall, ClusterID: t.clusterID,
 		Level: int64(t.level), Era: t.era, Former: t.formerIDs, LastFence: t.lastFence,
 		ValueChanges: t.valueChanges, ValueBytes: int64(t.storedTotal.DiskBytes), ValueSum: t.storedTotal.diskSum,
-		MovedByRestores: t.movedByRestores, RestoredAt: t.restoredAt,
+		MovedByRestores: t.movedByRestores, RestoredAt: t.restoredAt, RestoredWall: t.restoredWall,
 	}); err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ type tables struct {
 	era          int64    // see [View.Era]; 0 for the first era
 	formerIDs    []string // IDs of the cluster before it was recovered
 	lastFence    int64    // the highest fence that a sticky key has had
+	restoredWall int64    // the date of that beginning, or 0
 	restoredAt   Instant  // the beginning of the era, or 0 if that was below level 11
 	settings     settings.Settings
 	level        int           // level of the cluster's rules; 0 if it was never raised
@@ -100,7 +101,8 @@ type tables struct {
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]
-	childRuns            table.Index[childRunKey] // runs by their parent task run
+	tasksInDoubt         table.Index[tenantTaskKey] // calls that are held after a restore
+	childRuns            table.Index[childRunKey]   // runs by their parent task run
 	finishedRuns         table.Index[timedObjectKey]
 	lostWorkers          table.Index[timedObjectKey] // lost workers, ordered by the time at which they are deleted
 	expiringRevocations  table.Index[timedObjectKey] // revocations, by the expiry of their tokens

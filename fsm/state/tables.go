@@ -145,6 +145,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[waitKey] { return &t.mailboxWaits }, lessWait),
 	setTableInfo(func(t *tables) *table.Index[receiptKey] { return &t.receipts }, lessReceipt),
 	setTableInfo(func(t *tables) *table.Index[childRunKey] { return &t.childRuns }, lessChildRun),
+	setTableInfo(func(t *tables) *table.Index[tenantTaskKey] { return &t.tasksInDoubt }, lessTenantTask),
 	setTableInfo(func(t *tables) *table.Index[pausedKey] { return &t.pausedTasks }, lessPaused),
 	setTableInfo(func(t *tables) *table.Index[bindingEntry] { return &t.bindingsOfWorkers }, lessOnWorker),
 	{

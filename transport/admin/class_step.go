@@ -28,23 +28,34 @@ func lastMethodSteps(v state.View, t *state.TaskRun) (out []*limpetv1.StepInfo) 
 	return out
 }
 
+func titleWithCount(name string, count int32) string {
+	if count > 1 {
+		return limpetv1.StepTitle(name) + " #" + strconv.Itoa(int(count))
+	}
+	return limpetv1.StepTitle(name)
+}
+
 // describeMethodStep completes the description of the step x of the call t.
 func describeMethodStep(out *limpetv1.StepInfo, v state.View, t *state.TaskRun, x *state.DurableStep) {
-	out.Kind, out.Text, out.Attempt = "STEP", limpetv1.StepTitle(x.Name), x.Attempt+1
-	if x.Count > 1 {
-		out.Text += " #" + strconv.Itoa(int(x.Count))
-	}
+	out.Kind, out.Text, out.Attempt = "STEP", titleWithCount(x.Name, x.Count), x.Attempt+1
 	if x.IsAtMostOnce {
 		out.Label = "at most once"
 	}
+	if x.IsKept {
+		out.Label = "stays for retries"
+	}
 	out.IsFromEarlierAttempt = x.Attempt < t.Attempt
-	out.StepId = ids.ForStep(callIDOf(v, v.MustRun(t.Run)), x.Name, x.Count)
+	out.StepId = ids.ForStep(fsm.CallID(v, v.MustRun(t.Run)), x.Name, x.Count)
 	out.IsUnused = t.Status == state.Completed && x.UnusedBy == t.Attempt+1
 	switch isAttemptOver := x.Attempt < t.Attempt || !t.Status.Held(); {
 	case x.ErrorKind == state.StepRaised:
 		out.Status = "RAISED"
 	case x.ErrorKind == state.StepUnstorable:
 		out.Status = "UNSTORABLE"
+	case x.ErrorKind == state.StepCancelled:
+		out.Status = "CANCELLED"
+	case x.ErrorKind == state.StepCallFailed:
+		out.Status, out.Text, out.ChildRun, out.StepId = "CALL_FAILED", "call "+x.Name, x.Name, ""
 	case x.State == state.StepDone:
 		out.Result = string(x.Value())
 	case x.State == state.StepOpen && isAttemptOver:
@@ -54,15 +65,7 @@ func describeMethodStep(out *limpetv1.StepInfo, v state.View, t *state.TaskRun, 
 	}
 }
 
-// callIDOf returns the ID from which the libraries derive the IDs of a call's steps, or "" if it is unknown.
-func callIDOf(v state.View, r *state.Run) string {
-	if !r.IsTimerCall() {
-		return string(r.ID)
-	}
-	return fsm.TimerCallID(v, r)
-}
-
-// addTimerOfRun returns v with the timer that callIDOf needs for the steps of a run, even if its key is parked.
+// addTimerOfRun returns v with the timer that [fsm.CallID] needs for the steps of a run, even if its key is parked.
 func (s *Service) addTimerOfRun(ctx context.Context, v state.View, r *state.Run) (state.View, error) {
 	if !r.IsTimerCall() || v.CountMethodSteps(r.Tasks[0]) == 0 {
 		return v, nil
@@ -70,14 +73,29 @@ func (s *Service) addTimerOfRun(ctx context.Context, v state.View, r *state.Run)
 	return s.calls.AddParkedKey(ctx, v, r.Sticky.ID)
 }
 
-// ForgetStep removes one stored step of a call or a timer.
+// parseForgottenStep returns the step of a request, or the name by which the command knows its call.
+func parseForgottenStep(r *limpetv1.ForgetStepRequest) (*limpetv1.StepName, error) {
+	if r.GetCall() == "" {
+		step := &limpetv1.StepName{Name: r.GetName(), Count: cmp.Or(r.GetCount(), 1)}
+		return step, class.CheckStepName("", step.GetName(), step.GetCount())
+	}
+	if r.GetName() != "" {
+		return nil, input.Invalid("name", r.GetName(), "must be empty if call is set", "")
+	}
+	id, err := input.ID("call", r.GetCall())
+	return &limpetv1.StepName{Name: id, Count: 1}, err
+}
+
+// ForgetStep removes one stored step or call of a call or a timer.
 func (s *Service) ForgetStep(ctx context.Context, r *limpetv1.ForgetStepRequest) (*limpetv1.ForgetStepResponse, error) {
 	tenant, err := call.Tenant(ctx)
-	step := &limpetv1.StepName{Name: r.GetName(), Count: cmp.Or(r.GetCount(), 1)}
-	if err := cmp.Or(err, class.CheckStepName("", step.GetName(), step.GetCount())); err != nil {
+	step, stepErr := parseForgottenStep(r)
+	if err := cmp.Or(err, stepErr); err != nil {
 		return nil, err
 	}
-	c := &limpetv1.ForgetStep{TenantId: string(tenant), Step: step, Actor: call.CallerActor(ctx), Space: r.GetSpace(), Key: r.GetKey(), Timer: r.GetTimer()}
+	c := &limpetv1.ForgetStep{
+		TenantId: string(tenant), Step: step, Actor: call.CallerActor(ctx), Space: r.GetSpace(), Key: r.GetKey(), Timer: r.GetTimer(), IsCall: r.GetCall() != "",
+	}
 	switch isOfTimer := r.GetSpace()+r.GetKey()+r.GetTimer() != ""; {
 	case isOfTimer == (r.GetRun() != ""):
 		err = input.Invalid("run", r.GetRun(), "must be set for the step of a call, and empty for the step of a timer", "a timer needs space, key and timer")

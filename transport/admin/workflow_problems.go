@@ -50,7 +50,7 @@ func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader
 			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: w.Name, Code: code, Schedule: string(schedule)})
 		}
 	}
-	out = slices.Concat(findStuckKeys(v), findClassesWithoutWorker(v), findBlockedKeys(v))
+	out = slices.Concat(findHeldCalls(v), findStuckKeys(v), findClassesWithoutWorker(v), findBlockedKeys(v))
 	unserved := map[state.KeyID]bool{}
 	for _, t := range v.Tenants() {
 		for w := range v.Workflows(t.ID) {

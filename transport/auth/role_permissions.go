@@ -153,6 +153,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/LoadChildKeys":     {work, Sized},
 	"/limpet.v1.Member/ReportUnusedSteps": {work, Sized},
 	"/limpet.v1.Member/LoadSteps":         {work, Sized},
+	"/limpet.v1.Member/GetMethod":         {work, Cheap},
+	"/limpet.v1.Member/PutNote":           {work, Sized},
 	"/limpet.v1.Member/PutStep":           {work, Sized},
 	"/limpet.v1.Member/PutText":           {work, Sized},
 	"/limpet.v1.Member/PutTexts":          {work, Sized},
@@ -249,6 +251,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/ImportStoredKeys":   {operate, Sized},
 	"/limpet.v1.Admin/ForgetStep":         {operate, Expensive},
 	"/limpet.v1.Admin/DeleteStoredKeys":   {operate, Sized},
+	"/limpet.v1.Admin/ListHeldCalls":      {inspect, Expensive},
+	"/limpet.v1.Admin/SettleHeldCalls":    {operate, Expensive},
 	"/limpet.v1.Admin/ListDisks":          {inspect, Expensive},
 	"/limpet.v1.Admin/ForgetDisk":         {operate, Cheap},
 	"/limpet.v1.Admin/CallMethod":         {operate, Expensive}, // a program's calls would displace the whole audit log

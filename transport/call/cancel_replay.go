@@ -25,6 +25,8 @@ const (
 	maxTasksPerCommand = 5000
 )
 
+const cancelledByRequest = "cancelled by request"
+
 // CancelTasks cancels the runs and task runs with the given ids, and the unfinished runs that match the filter, which
 // may be nil. It returns the ids of the cancelled task runs. After an error, some task runs may be cancelled.
 func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor string, ids []string, f *runfilter.Filter) ([]string, error) {
@@ -44,7 +46,7 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 	out := []string{}
 	for at, batch := range splitIntoBatches(d.Backend.View(), ids) {
 		res, err := d.Propose(request.WithPart(ctx, batch), "cancel", &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
-			TenantId: string(t), Ids: RemovePastRuns(ctx, d.Backend, t, batch), Reason: "cancelled by request", Actor: actor,
+			TenantId: string(t), Ids: RemovePastRuns(ctx, d.Backend, t, batch), Reason: cancelledByRequest, Actor: actor,
 		}}})
 		if err != nil {
 			return nil, addProgressToError(d.betterRefusal(ctx, t, err), "cancel", ids, at, len(out))
@@ -52,6 +54,14 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 		out = append(out, res.IDs...)
 	}
 	return out, nil
+}
+
+// CancelByTicket cancels a call, unless it has begun a step that runs at most once.
+func (d *Cluster) CancelByTicket(ctx context.Context, t state.TenantID, run state.RunID) error {
+	_, err := d.Propose(ctx, "cancel", &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
+		TenantId: string(t), Ids: []string{string(run)}, Reason: cancelledByRequest, IsByTicket: true,
+	}}})
+	return err
 }
 
 // warnAboutFreeRuns warns if a cancellation has left out free runs.

@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/host/cpubudget"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -201,6 +202,30 @@ func versionText(v state.View, r *state.Run) string {
 	own := v.MustVersion(r.Version)
 	latest := v.MustVersion(v.MustWorkflow(r.Workflow).Latest)
 	return fmt.Sprintf("the run keeps version %d of the workflow %q with its tasks and timeouts, but the latest version is %d", own.Order, own.Name, latest.Order)
+}
+
+// continueFailedCall starts the run spec with the record of the call failed, which it continues; see fsm/class_continued_call.go.
+func (d *Cluster) continueFailedCall(ctx context.Context, t state.TenantID, what string, spec *limpetv1.RunSpec, failed string) (fsm.Result, error) {
+	if err := d.WaitUpToDate(ctx); err != nil {
+		return fsm.Result{}, err
+	}
+	return d.proposeWithPast(ctx, t, what, func(past *pastCollector) (fsm.Command, []string, error) {
+		a, err := past.find(ctx, failed)
+		if no, isRefused := apierror.RefusalOf(err); isRefused && no.Code == fsm.CodeNotFound { // a node that is down may have the record
+			return nil, nil, apierror.Unavailable("could not read the failed call %s from the history: %v", failed, err)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		if a != nil {
+			needed := &state.Archived{Run: a.Run, Tasks: a.Tasks, DurableLogs: a.DurableLogs, Steps: a.Steps, Children: a.Children}
+			if needed.Size()+len(spec.GetInput()) <= maxRecordBytes {
+				past.encode(needed)
+			}
+		}
+		c := &limpetv1.TriggerRuns{TenantId: string(t), Runs: []*limpetv1.RunSpec{spec}, Past: cmp.Or(past.message(), &limpetv1.PastRuns{})}
+		return &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: c}}, []string{failed}, nil
+	})
 }
 
 // ForgetStep proposes the command c. It adds the record of a call that has left the state.

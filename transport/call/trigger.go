@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/apierror"
 )
@@ -27,9 +28,13 @@ func (d *Cluster) TriggerAll(ctx context.Context, t state.TenantID, specs []*lim
 
 func (d *Cluster) trigger(ctx context.Context, t state.TenantID, bulk bool, specs []*limpetv1.RunSpec) ([]string, error) {
 	name := specs[0].GetWorkflow()
-	res, err := d.Propose(ctx, "start workflow "+name, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{
+	what := "start workflow " + name
+	res, err := d.Propose(ctx, what, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{
 		TriggerRuns: &limpetv1.TriggerRuns{TenantId: string(t), Runs: specs},
 	}})
+	if no, isRefused := apierror.RefusalOf(err); isRefused && no.Why.Code == cause.CallRecordNeeded {
+		res, err = d.continueFailedCall(ctx, t, what, specs[0], no.Why.Args[0])
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/text/input"
@@ -57,11 +58,32 @@ func (s *Service) LoadChildKeys(ctx context.Context, r *limpetv1.LoadChildKeysRe
 			break
 		}
 		workflow, key := child.Split()
-		if flow, exists := view.WorkflowByID(workflow); exists && !child.IsMarked() {
-			out.Children, last = append(out.Children, &limpetv1.ChildKeyInfo{Workflow: flow.Name, Key: key}), child.Key
+		flow, exists := view.WorkflowByID(workflow)
+		if !exists {
+			continue
 		}
+		if _, isFound := view.ChildRun(child.Unmarked()); child.IsMarked() && (isFound || !view.Has(feature.ContinuedCalls)) {
+			continue
+		}
+		last, out.Children = child.Key, append(out.Children, &limpetv1.ChildKeyInfo{
+			Workflow: flow.Name, Key: key, RunId: string(child.Run), IsContinued: child.IsMarked(), IsAtMostOnce: fsm.IsAtMostOnceMethod(view.MustVersion(flow.Latest)),
+		})
 	}
 	return out, nil
+}
+
+// GetMethod returns the options of the latest version of a method.
+func (s *Service) GetMethod(ctx context.Context, r *limpetv1.GetMethodRequest) (*limpetv1.GetMethodResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	if err := cmp.Or(err, input.Name("workflow", r.GetWorkflow())); err != nil {
+		return nil, err
+	}
+	if err := s.Cluster.WaitUpToDate(ctx); err != nil {
+		return nil, err
+	}
+	view := s.Cluster.Backend.View()
+	flow, exists := view.Workflow(tenant, r.GetWorkflow())
+	return &limpetv1.GetMethodResponse{IsAtMostOnce: exists && fsm.IsAtMostOnceMethod(view.MustVersion(flow.Latest))}, nil
 }
 
 // ReportUnusedSteps marks steps as unused, warns in the log of their call, and counts them.

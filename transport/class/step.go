@@ -11,6 +11,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/text/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
@@ -40,9 +42,12 @@ func (s *Service) LoadSteps(ctx context.Context, r *limpetv1.LoadStepsRequest) (
 	if out.GetIsStale() || r.GetOnlyCheck() {
 		return out, nil
 	}
+	if why := fsm.WhyStepsAreRefused(view, t); why != nil {
+		out.Refusal = say.Reason(*why)
+	}
 	size := 0
 	for x := range view.MethodSteps(t.ID, r.GetAfter()) {
-		if x.ErrorKind != 0 && !r.GetWithErrors() {
+		if x.ErrorKind != 0 && !r.GetWithErrors() || x.ErrorKind == state.StepCallFailed {
 			continue
 		}
 		if size += x.Size(); size > maxStepPageBytes && len(out.GetSteps()) > 0 {
@@ -79,7 +84,7 @@ func (s *Service) PutStep(ctx context.Context, r *limpetv1.PutStepRequest) (*lim
 			TenantId: string(tenant), TaskRunId: string(attempt.TaskRun), Attempt: attempt.Attempt, Era: era, Step: r.GetStep(), Late: r.GetLate(),
 		},
 	}})
-	if isLate := len(res.IDs) > 0; isLate || isAttemptOver(err) {
+	if isLateOrHeld := len(res.IDs) > 0; isLateOrHeld || isAttemptOver(err) {
 		return &limpetv1.PutStepResponse{IsStale: true}, nil
 	}
 	if err != nil || !res.Ignored {
@@ -92,19 +97,38 @@ func (s *Service) PutStep(ctx context.Context, r *limpetv1.PutStepRequest) (*lim
 	return &limpetv1.PutStepResponse{Earlier: stepMessage(earlier)}, nil
 }
 
+// PutNote stores a note with the key of a call. fsm/class_note.go has the rules.
+func (s *Service) PutNote(ctx context.Context, r *limpetv1.PutNoteRequest) (*limpetv1.PutNoteResponse, error) {
+	tenant, attempt, err := parseAttempt(ctx, r)
+	if err := cmp.Or(err, input.Range("note.length", len(r.GetNote()), 1, limpetv1.MaxNoteBytes), checkStepJSON("note", r.GetNote(), limpetv1.MaxNoteBytes)); err != nil {
+		return nil, err
+	}
+	era, err := s.Reporter.EraOf(ctx, tenant, attempt)
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.Cluster.Propose(ctx, "store the note of task run "+string(attempt.TaskRun), &limpetv1.Command{Kind: &limpetv1.Command_PutNote{
+		PutNote: &limpetv1.PutNote{TenantId: string(tenant), TaskRunId: string(attempt.TaskRun), Attempt: attempt.Attempt, Era: era, Note: r.GetNote()},
+	}})
+	if isAttemptOver(err) {
+		return &limpetv1.PutNoteResponse{IsStale: true}, nil
+	}
+	return &limpetv1.PutNoteResponse{}, err
+}
+
 func isAttemptOver(err error) bool {
 	no, ok := apierror.RefusalOf(err)
 	return ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeNotFound)
 }
 
 func isStepError(x *limpetv1.MethodStep) bool {
-	return x.GetStatus() == limpetv1.MethodStep_RAISED || x.GetStatus() == limpetv1.MethodStep_UNSTORABLE
+	return x.GetStatus() >= limpetv1.MethodStep_RAISED && x.GetStatus() <= limpetv1.MethodStep_CALL_FAILED
 }
 
 func stepMessage(x *state.DurableStep) *limpetv1.MethodStep {
 	out := &limpetv1.MethodStep{
 		Name: x.Name, Count: x.Count, Status: limpetv1.MethodStep_STARTED, Value: string(x.Value()), Error: x.Error, Streamed: string(x.Streamed),
-		Order: x.Turn,
+		Order: x.Turn, IsKept: x.IsKept, IsAtMostOnce: x.IsAtMostOnce,
 	}
 	switch x.State {
 	case state.StepDone:
@@ -112,6 +136,7 @@ func stepMessage(x *state.DurableStep) *limpetv1.MethodStep {
 	case state.StepFailed:
 		out.Status = [...]limpetv1.MethodStep_Status{
 			limpetv1.MethodStep_FAILED, state.StepRaised: limpetv1.MethodStep_RAISED, state.StepUnstorable: limpetv1.MethodStep_UNSTORABLE,
+			state.StepCancelled: limpetv1.MethodStep_CANCELLED, state.StepCallFailed: limpetv1.MethodStep_CALL_FAILED,
 		}[x.ErrorKind]
 	case state.StepOpen, state.StepWithdrawn:
 	}
@@ -141,8 +166,10 @@ func checkStep(x *limpetv1.MethodStep) error {
 		return input.Invalid("step.status", status.String(), "needs a value, and can't be used with an error", "use the value null for a function without a result")
 	case isStepError(x) && (x.GetOrder() == 0 || x.GetStreamed() != ""):
 		return input.Invalid("step.status", status.String(), "needs an order, and can't be used with streamed chunks", "")
-	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_UNSTORABLE:
-		return input.Invalid("step.status", status.String(), "must be STARTED, DONE, FAILED, RAISED or UNSTORABLE", "")
+	case status == limpetv1.MethodStep_CALL_FAILED && (!ids.Valid(x.GetName()) || x.GetCount() != 1 || x.GetOrder() != 1):
+		return input.Invalid("step.status", status.String(), "needs the ID of a run as its name, and 1 as its count and order", "")
+	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_CALL_FAILED:
+		return input.Invalid("step.status", status.String(), "must be STARTED, DONE, FAILED, RAISED, UNSTORABLE, CANCELLED or CALL_FAILED", "")
 	}
 	return nil
 }

@@ -125,7 +125,12 @@ func (s *server) cancelCall(r *http.Request, tenant state.TenantID) (any, error)
 	}
 	view, run, err := s.findCall(r.Context(), tenant, state.RunID(id))
 	if err == nil && !run.Status.Final() {
-		if _, err = s.calls.CancelTasks(r.Context(), tenant, "", []string{id}, nil); err == nil {
+		if ticketIn(r.Context()) != nil {
+			err = s.calls.CancelByTicket(r.Context(), tenant, run.ID)
+		} else {
+			_, err = s.calls.CancelTasks(r.Context(), tenant, "", []string{id}, nil)
+		}
+		if err == nil {
 			view, run, err = s.calls.Run(r.Context(), tenant, "run", run.ID)
 		}
 	}

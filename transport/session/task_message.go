@@ -135,7 +135,7 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 	pin := make([]keymeta.Entry, 0, maxPinEntries)
 	add := func(name, value string) { pin = append(pin, keymeta.Entry{Name: name, Value: value}) }
 	if run.UsesKey() && t.KeyState != 0 { // the entries are sorted by name
-		if id := fsm.TimerCallID(view, run); id != "" {
+		if id := fsm.CallID(view, run); id != "" && (run.IsTimerCall() || id != string(run.ID)) {
 			add(limpetv1.MetadataPinCall, id)
 		}
 		if view.HasChildKeys(t.ID) && view.IsCall(t) {
@@ -150,6 +150,9 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 		add(limpetv1.MetadataPinKey, run.Sticky.ID.Key())
 		if fsm.IsLastCall(view, run, t) {
 			add(limpetv1.MetadataPinLast, "true")
+		}
+		if k, isStored := view.StoredKey(run.Sticky.ID); isStored && k.Note != nil {
+			add(limpetv1.MetadataPinNote, k.Note.JSON)
 		}
 		add(limpetv1.MetadataPinState, t.KeyState.String())
 		if view.CountMethodSteps(t.ID) > 0 {

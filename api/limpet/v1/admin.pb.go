@@ -299,6 +299,7 @@ type WorkflowProblem struct {
 	// TASKS_WAIT if a task run of this workflow has been queued for two minutes.
 	// CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
 	// KEYS_STUCK if keys can't leave their worker, because saving them keeps failing. workflow is their class or space.
+	// CALLS_HELD if calls of this class are held after a restore, and wait for an operator.
 	// CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
 	// It ends when the key has had no call for a minute. workflow is the class.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
@@ -314,7 +315,9 @@ type WorkflowProblem struct {
 	// KEY_ON_DISK for a call whose key the leader has not loaded.
 	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	// For TIMERS_LATE, CALLS_WAIT and TASKS_WAIT: the longest wait, rounded down to seconds.
-	WaitMs        int64 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	WaitMs int64 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	// For CALLS_HELD: the number of these calls.
+	Calls         int64 `protobuf:"varint,10,opt,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -408,6 +411,13 @@ func (x *WorkflowProblem) GetReason() string {
 func (x *WorkflowProblem) GetWaitMs() int64 {
 	if x != nil {
 		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *WorkflowProblem) GetCalls() int64 {
+	if x != nil {
+		return x.Calls
 	}
 	return 0
 }
@@ -5513,7 +5523,8 @@ type StepInfo struct {
 	Kind string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
 	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is never OPEN, but
 	// RUNNING, or INTERRUPTED if its attempt has ended without an outcome. An ordinary step of a method can also have errors, each
-	// in an entry of its own: RAISED if the method has gone on after it, or UNSTORABLE if the function's result couldn't be stored.
+	// in an entry of its own: RAISED or CANCELLED if the method has gone on after it, or UNSTORABLE if the function's result couldn't
+	// be stored. CALL_FAILED is no step, but a failed call of another key, after which the method has gone on.
 	Status string `protobuf:"bytes,7,opt,name=status,proto3" json:"status,omitempty"`
 	// What the step does, for example: sleep 1h0m0s or event "approved".
 	Text string `protobuf:"bytes,8,opt,name=text,proto3" json:"text,omitempty"`
@@ -5530,7 +5541,8 @@ type StepInfo struct {
 	Event string `protobuf:"bytes,15,opt,name=event,proto3" json:"event,omitempty"`
 	// ID of the child run.
 	ChildRun string `protobuf:"bytes,16,opt,name=child_run,json=childRun,proto3" json:"child_run,omitempty"`
-	// For the step of a method, the attempt that has run it, from 1. It is 0 if an earlier try of the timer has run it.
+	// For the step of a method, the attempt that has run it, from 1. It is 0 if an earlier try of the timer has run it, or a
+	// failed call that this call continues.
 	Attempt int32 `protobuf:"varint,17,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt.
 	IsFromEarlierAttempt bool `protobuf:"varint,18,opt,name=is_from_earlier_attempt,json=isFromEarlierAttempt,proto3" json:"is_from_earlier_attempt,omitempty"`
@@ -5721,9 +5733,11 @@ type ForgetStepRequest struct {
 	// ID or unique prefix of the ID of a call's run.
 	Run string `protobuf:"bytes,3,opt,name=run,proto3" json:"run,omitempty"`
 	// The class, the key and the name of a timer, if run is empty.
-	Space         string `protobuf:"bytes,4,opt,name=space,proto3" json:"space,omitempty"`
-	Key           string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
-	Timer         string `protobuf:"bytes,6,opt,name=timer,proto3" json:"timer,omitempty"`
+	Space string `protobuf:"bytes,4,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	Timer string `protobuf:"bytes,6,opt,name=timer,proto3" json:"timer,omitempty"`
+	// Instead of name: the ID of the run of a call that the call or the timer has made. Its next attempt makes a new call.
+	Call          string `protobuf:"bytes,7,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5800,6 +5814,13 @@ func (x *ForgetStepRequest) GetTimer() string {
 	return ""
 }
 
+func (x *ForgetStepRequest) GetCall() string {
+	if x != nil {
+		return x.Call
+	}
+	return ""
+}
+
 type ForgetStepResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the run, or empty for a timer.
@@ -5845,6 +5866,302 @@ func (x *ForgetStepResponse) GetRun() string {
 	return ""
 }
 
+type ListHeldCallsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Maximum number of calls; 0 for 1000.
+	Limit int32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Value of next in an earlier response, to continue that list.
+	Cursor        string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListHeldCallsRequest) Reset() {
+	*x = ListHeldCallsRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListHeldCallsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListHeldCallsRequest) ProtoMessage() {}
+
+func (x *ListHeldCallsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListHeldCallsRequest.ProtoReflect.Descriptor instead.
+func (*ListHeldCallsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *ListHeldCallsRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListHeldCallsRequest) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+type ListHeldCallsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Calls []*HeldCall            `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	// Cursor for the next page; empty if there is none.
+	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListHeldCallsResponse) Reset() {
+	*x = ListHeldCallsResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListHeldCallsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListHeldCallsResponse) ProtoMessage() {}
+
+func (x *ListHeldCallsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListHeldCallsResponse.ProtoReflect.Descriptor instead.
+func (*ListHeldCallsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *ListHeldCallsResponse) GetCalls() []*HeldCall {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+func (x *ListHeldCallsResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+// HeldCall is a call that waits for an operator after a restore.
+type HeldCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the call's run.
+	Run string `protobuf:"bytes,1,opt,name=run,proto3" json:"run,omitempty"`
+	// The class, a slash and the key.
+	Key    string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Method string `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"`
+	// Name of the timer that has started the call; empty for other calls.
+	Timer string `protobuf:"bytes,4,opt,name=timer,proto3" json:"timer,omitempty"`
+	// The step that would run next; empty if the whole method runs at most once.
+	Step string `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
+	// The step's ID, which the program may have sent with a payment. Without a step, it is the call's ID.
+	StepId        string `protobuf:"bytes,6,opt,name=step_id,json=stepId,proto3" json:"step_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeldCall) Reset() {
+	*x = HeldCall{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeldCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeldCall) ProtoMessage() {}
+
+func (x *HeldCall) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeldCall.ProtoReflect.Descriptor instead.
+func (*HeldCall) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *HeldCall) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *HeldCall) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *HeldCall) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *HeldCall) GetTimer() string {
+	if x != nil {
+		return x.Timer
+	}
+	return ""
+}
+
+func (x *HeldCall) GetStep() string {
+	if x != nil {
+		return x.Step
+	}
+	return ""
+}
+
+func (x *HeldCall) GetStepId() string {
+	if x != nil {
+		return x.StepId
+	}
+	return ""
+}
+
+type SettleHeldCallsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IDs or unique prefixes of the IDs of 1 to 1000 held calls.
+	Runs []string `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
+	// True if their work has taken effect, or may have: a step then raises StepInterrupted, and a method fails. Otherwise, it runs.
+	Interrupt     bool `protobuf:"varint,2,opt,name=interrupt,proto3" json:"interrupt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettleHeldCallsRequest) Reset() {
+	*x = SettleHeldCallsRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettleHeldCallsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettleHeldCallsRequest) ProtoMessage() {}
+
+func (x *SettleHeldCallsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettleHeldCallsRequest.ProtoReflect.Descriptor instead.
+func (*SettleHeldCallsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *SettleHeldCallsRequest) GetRuns() []string {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *SettleHeldCallsRequest) GetInterrupt() bool {
+	if x != nil {
+		return x.Interrupt
+	}
+	return false
+}
+
+type SettleHeldCallsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IDs of the runs that were held, and now go on.
+	Runs          []string `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettleHeldCallsResponse) Reset() {
+	*x = SettleHeldCallsResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettleHeldCallsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettleHeldCallsResponse) ProtoMessage() {}
+
+func (x *SettleHeldCallsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettleHeldCallsResponse.ProtoReflect.Descriptor instead.
+func (*SettleHeldCallsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *SettleHeldCallsResponse) GetRuns() []string {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
 type RestoreRunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or unique prefix of the ID of a run.
@@ -5857,7 +6174,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +6186,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +6199,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -5909,7 +6226,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5921,7 +6238,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5934,7 +6251,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -5956,7 +6273,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5968,7 +6285,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5981,7 +6298,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -6009,7 +6326,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6021,7 +6338,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6034,7 +6351,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -6067,7 +6384,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6079,7 +6396,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6092,7 +6409,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -6136,7 +6453,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6465,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6478,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -6225,7 +6542,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6237,7 +6554,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6250,7 +6567,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -6382,7 +6699,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6394,7 +6711,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6407,7 +6724,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -6433,7 +6750,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6445,7 +6762,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6458,7 +6775,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -6480,7 +6797,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6492,7 +6809,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6505,7 +6822,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -6539,7 +6856,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6551,7 +6868,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6564,7 +6881,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -6605,7 +6922,7 @@ type ListStickyKeysRequest struct {
 
 func (x *ListStickyKeysRequest) Reset() {
 	*x = ListStickyKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6617,7 +6934,7 @@ func (x *ListStickyKeysRequest) String() string {
 func (*ListStickyKeysRequest) ProtoMessage() {}
 
 func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6630,7 +6947,7 @@ func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListStickyKeysRequest) GetSpace() string {
@@ -6715,7 +7032,7 @@ type ListStickyKeysResponse struct {
 
 func (x *ListStickyKeysResponse) Reset() {
 	*x = ListStickyKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6727,7 +7044,7 @@ func (x *ListStickyKeysResponse) String() string {
 func (*ListStickyKeysResponse) ProtoMessage() {}
 
 func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6740,7 +7057,7 @@ func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListStickyKeysResponse) GetKeys() []*StickyKeyInfo {
@@ -6872,7 +7189,7 @@ type StickyKeyInfo struct {
 
 func (x *StickyKeyInfo) Reset() {
 	*x = StickyKeyInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6884,7 +7201,7 @@ func (x *StickyKeyInfo) String() string {
 func (*StickyKeyInfo) ProtoMessage() {}
 
 func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6897,7 +7214,7 @@ func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StickyKeyInfo.ProtoReflect.Descriptor instead.
 func (*StickyKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StickyKeyInfo) GetName() string {
@@ -7065,7 +7382,7 @@ type KeySpaceCount struct {
 
 func (x *KeySpaceCount) Reset() {
 	*x = KeySpaceCount{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7077,7 +7394,7 @@ func (x *KeySpaceCount) String() string {
 func (*KeySpaceCount) ProtoMessage() {}
 
 func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7090,7 +7407,7 @@ func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySpaceCount.ProtoReflect.Descriptor instead.
 func (*KeySpaceCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *KeySpaceCount) GetSpace() string {
@@ -7140,7 +7457,7 @@ type WorkerKeySpace struct {
 
 func (x *WorkerKeySpace) Reset() {
 	*x = WorkerKeySpace{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7152,7 +7469,7 @@ func (x *WorkerKeySpace) String() string {
 func (*WorkerKeySpace) ProtoMessage() {}
 
 func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7165,7 +7482,7 @@ func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerKeySpace.ProtoReflect.Descriptor instead.
 func (*WorkerKeySpace) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *WorkerKeySpace) GetWorker() string {
@@ -7283,7 +7600,7 @@ type GetStickyKeyRequest struct {
 
 func (x *GetStickyKeyRequest) Reset() {
 	*x = GetStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7295,7 +7612,7 @@ func (x *GetStickyKeyRequest) String() string {
 func (*GetStickyKeyRequest) ProtoMessage() {}
 
 func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7308,7 +7625,7 @@ func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetStickyKeyRequest) GetName() string {
@@ -7335,7 +7652,7 @@ type GetStickyKeyResponse struct {
 
 func (x *GetStickyKeyResponse) Reset() {
 	*x = GetStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7347,7 +7664,7 @@ func (x *GetStickyKeyResponse) String() string {
 func (*GetStickyKeyResponse) ProtoMessage() {}
 
 func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7360,7 +7677,7 @@ func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *GetStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -7410,7 +7727,7 @@ type DescribeKeyRequest struct {
 
 func (x *DescribeKeyRequest) Reset() {
 	*x = DescribeKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7422,7 +7739,7 @@ func (x *DescribeKeyRequest) String() string {
 func (*DescribeKeyRequest) ProtoMessage() {}
 
 func (x *DescribeKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7435,7 +7752,7 @@ func (x *DescribeKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeKeyRequest.ProtoReflect.Descriptor instead.
 func (*DescribeKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DescribeKeyRequest) GetName() string {
@@ -7494,7 +7811,7 @@ type DescribeKeyResponse struct {
 
 func (x *DescribeKeyResponse) Reset() {
 	*x = DescribeKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7506,7 +7823,7 @@ func (x *DescribeKeyResponse) String() string {
 func (*DescribeKeyResponse) ProtoMessage() {}
 
 func (x *DescribeKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7519,7 +7836,7 @@ func (x *DescribeKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeKeyResponse.ProtoReflect.Descriptor instead.
 func (*DescribeKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DescribeKeyResponse) GetInUse() *GetStickyKeyResponse {
@@ -7657,7 +7974,7 @@ type KeyFolderInfo struct {
 
 func (x *KeyFolderInfo) Reset() {
 	*x = KeyFolderInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7669,7 +7986,7 @@ func (x *KeyFolderInfo) String() string {
 func (*KeyFolderInfo) ProtoMessage() {}
 
 func (x *KeyFolderInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7682,7 +7999,7 @@ func (x *KeyFolderInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyFolderInfo.ProtoReflect.Descriptor instead.
 func (*KeyFolderInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *KeyFolderInfo) GetId() string {
@@ -7736,7 +8053,7 @@ type KeyDeparture struct {
 
 func (x *KeyDeparture) Reset() {
 	*x = KeyDeparture{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7748,7 +8065,7 @@ func (x *KeyDeparture) String() string {
 func (*KeyDeparture) ProtoMessage() {}
 
 func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7761,7 +8078,7 @@ func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyDeparture.ProtoReflect.Descriptor instead.
 func (*KeyDeparture) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *KeyDeparture) GetReason() string {
@@ -7826,7 +8143,7 @@ type CallMethodRequest struct {
 
 func (x *CallMethodRequest) Reset() {
 	*x = CallMethodRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7838,7 +8155,7 @@ func (x *CallMethodRequest) String() string {
 func (*CallMethodRequest) ProtoMessage() {}
 
 func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7851,7 +8168,7 @@ func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMethodRequest.ProtoReflect.Descriptor instead.
 func (*CallMethodRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CallMethodRequest) GetName() string {
@@ -7884,7 +8201,7 @@ type CallMethodResponse struct {
 
 func (x *CallMethodResponse) Reset() {
 	*x = CallMethodResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7896,7 +8213,7 @@ func (x *CallMethodResponse) String() string {
 func (*CallMethodResponse) ProtoMessage() {}
 
 func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7909,7 +8226,7 @@ func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMethodResponse.ProtoReflect.Descriptor instead.
 func (*CallMethodResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CallMethodResponse) GetRunId() string {
@@ -7931,7 +8248,7 @@ type ReleaseStickyKeyRequest struct {
 
 func (x *ReleaseStickyKeyRequest) Reset() {
 	*x = ReleaseStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7943,7 +8260,7 @@ func (x *ReleaseStickyKeyRequest) String() string {
 func (*ReleaseStickyKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7956,7 +8273,7 @@ func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ReleaseStickyKeyRequest) GetName() string {
@@ -7987,7 +8304,7 @@ type ReleaseStickyKeyResponse struct {
 
 func (x *ReleaseStickyKeyResponse) Reset() {
 	*x = ReleaseStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7999,7 +8316,7 @@ func (x *ReleaseStickyKeyResponse) String() string {
 func (*ReleaseStickyKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8012,7 +8329,7 @@ func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -8054,7 +8371,7 @@ type ImportStoredKeysRequest struct {
 
 func (x *ImportStoredKeysRequest) Reset() {
 	*x = ImportStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8066,7 +8383,7 @@ func (x *ImportStoredKeysRequest) String() string {
 func (*ImportStoredKeysRequest) ProtoMessage() {}
 
 func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8079,7 +8396,7 @@ func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ImportStoredKeysRequest) GetKeys() []*ImportedKey {
@@ -8127,7 +8444,7 @@ type ImportStoredKeysResponse struct {
 
 func (x *ImportStoredKeysResponse) Reset() {
 	*x = ImportStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8139,7 +8456,7 @@ func (x *ImportStoredKeysResponse) String() string {
 func (*ImportStoredKeysResponse) ProtoMessage() {}
 
 func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8152,7 +8469,7 @@ func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ImportStoredKeysResponse) GetConflicts() []string {
@@ -8174,7 +8491,7 @@ type UploadListPartRequest struct {
 
 func (x *UploadListPartRequest) Reset() {
 	*x = UploadListPartRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8186,7 +8503,7 @@ func (x *UploadListPartRequest) String() string {
 func (*UploadListPartRequest) ProtoMessage() {}
 
 func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8199,7 +8516,7 @@ func (x *UploadListPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPartRequest.ProtoReflect.Descriptor instead.
 func (*UploadListPartRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *UploadListPartRequest) GetPart() *ListPart {
@@ -8224,7 +8541,7 @@ type UploadListPartResponse struct {
 
 func (x *UploadListPartResponse) Reset() {
 	*x = UploadListPartResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8236,7 +8553,7 @@ func (x *UploadListPartResponse) String() string {
 func (*UploadListPartResponse) ProtoMessage() {}
 
 func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8249,7 +8566,7 @@ func (x *UploadListPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPartResponse.ProtoReflect.Descriptor instead.
 func (*UploadListPartResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type DeleteStoredKeysRequest struct {
@@ -8266,7 +8583,7 @@ type DeleteStoredKeysRequest struct {
 
 func (x *DeleteStoredKeysRequest) Reset() {
 	*x = DeleteStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8278,7 +8595,7 @@ func (x *DeleteStoredKeysRequest) String() string {
 func (*DeleteStoredKeysRequest) ProtoMessage() {}
 
 func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8291,7 +8608,7 @@ func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DeleteStoredKeysRequest) GetSpace() string {
@@ -8325,7 +8642,7 @@ type DeleteStoredKeysResponse struct {
 
 func (x *DeleteStoredKeysResponse) Reset() {
 	*x = DeleteStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8337,7 +8654,7 @@ func (x *DeleteStoredKeysResponse) String() string {
 func (*DeleteStoredKeysResponse) ProtoMessage() {}
 
 func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8350,7 +8667,7 @@ func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeleteStoredKeysResponse) GetDeleted() []string {
@@ -8372,7 +8689,7 @@ type ListDisksRequest struct {
 
 func (x *ListDisksRequest) Reset() {
 	*x = ListDisksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8384,7 +8701,7 @@ func (x *ListDisksRequest) String() string {
 func (*ListDisksRequest) ProtoMessage() {}
 
 func (x *ListDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8397,7 +8714,7 @@ func (x *ListDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListDisksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListDisksRequest) GetPrefix() string {
@@ -8426,7 +8743,7 @@ type ListDisksResponse struct {
 
 func (x *ListDisksResponse) Reset() {
 	*x = ListDisksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8438,7 +8755,7 @@ func (x *ListDisksResponse) String() string {
 func (*ListDisksResponse) ProtoMessage() {}
 
 func (x *ListDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8451,7 +8768,7 @@ func (x *ListDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListDisksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListDisksResponse) GetDisks() []*DiskInfo {
@@ -8491,7 +8808,7 @@ type DiskInfo struct {
 
 func (x *DiskInfo) Reset() {
 	*x = DiskInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8503,7 +8820,7 @@ func (x *DiskInfo) String() string {
 func (*DiskInfo) ProtoMessage() {}
 
 func (x *DiskInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8516,7 +8833,7 @@ func (x *DiskInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskInfo.ProtoReflect.Descriptor instead.
 func (*DiskInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DiskInfo) GetId() string {
@@ -8594,7 +8911,7 @@ type ForgetDiskRequest struct {
 
 func (x *ForgetDiskRequest) Reset() {
 	*x = ForgetDiskRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8606,7 +8923,7 @@ func (x *ForgetDiskRequest) String() string {
 func (*ForgetDiskRequest) ProtoMessage() {}
 
 func (x *ForgetDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8619,7 +8936,7 @@ func (x *ForgetDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDiskRequest.ProtoReflect.Descriptor instead.
 func (*ForgetDiskRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ForgetDiskRequest) GetDisk() string {
@@ -8644,7 +8961,7 @@ type ForgetDiskResponse struct {
 
 func (x *ForgetDiskResponse) Reset() {
 	*x = ForgetDiskResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8656,7 +8973,7 @@ func (x *ForgetDiskResponse) String() string {
 func (*ForgetDiskResponse) ProtoMessage() {}
 
 func (x *ForgetDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8669,7 +8986,7 @@ func (x *ForgetDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDiskResponse.ProtoReflect.Descriptor instead.
 func (*ForgetDiskResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 type ListFiltersRequest struct {
@@ -8686,7 +9003,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8698,7 +9015,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8711,7 +9028,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -8746,7 +9063,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8758,7 +9075,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8771,7 +9088,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -8807,7 +9124,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8819,7 +9136,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8832,7 +9149,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -8890,7 +9207,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8902,7 +9219,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8915,7 +9232,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -8955,7 +9272,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8967,7 +9284,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8980,7 +9297,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -9000,7 +9317,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9012,7 +9329,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9025,7 +9342,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -9045,7 +9362,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9057,7 +9374,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9070,7 +9387,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -9090,7 +9407,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9102,7 +9419,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9115,7 +9432,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -9136,7 +9453,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9148,7 +9465,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9161,7 +9478,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -9201,7 +9518,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9213,7 +9530,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9226,7 +9543,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -9309,7 +9626,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9321,7 +9638,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9334,7 +9651,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -9430,7 +9747,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9442,7 +9759,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9455,7 +9772,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -9474,7 +9791,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9486,7 +9803,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9499,7 +9816,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -9519,7 +9836,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9531,7 +9848,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9544,7 +9861,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -9568,7 +9885,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9580,7 +9897,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9593,7 +9910,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -9628,7 +9945,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9640,7 +9957,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9653,7 +9970,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -9701,7 +10018,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9713,7 +10030,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9726,7 +10043,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -9831,7 +10148,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9843,7 +10160,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9856,7 +10173,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -9917,7 +10234,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9929,7 +10246,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9942,7 +10259,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -9964,7 +10281,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9976,7 +10293,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9989,7 +10306,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -10022,7 +10339,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10034,7 +10351,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10047,7 +10364,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -10067,7 +10384,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10079,7 +10396,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10092,7 +10409,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -10112,7 +10429,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10124,7 +10441,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10137,7 +10454,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -10159,7 +10476,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10171,7 +10488,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10184,7 +10501,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -10212,7 +10529,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10224,7 +10541,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10237,7 +10554,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -10272,7 +10589,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10284,7 +10601,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10297,7 +10614,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -10352,7 +10669,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10364,7 +10681,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10377,7 +10694,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -10404,7 +10721,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10416,7 +10733,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10429,7 +10746,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -10451,7 +10768,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10463,7 +10780,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10476,7 +10793,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -10504,7 +10821,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10516,7 +10833,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10529,7 +10846,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -10568,7 +10885,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10580,7 +10897,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10593,7 +10910,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -10664,7 +10981,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10676,7 +10993,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10689,7 +11006,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -10722,7 +11039,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10734,7 +11051,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10747,7 +11064,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -10766,7 +11083,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10778,7 +11095,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10791,7 +11108,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -10811,7 +11128,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10823,7 +11140,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10836,7 +11153,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -10857,7 +11174,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10869,7 +11186,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10882,7 +11199,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -10908,7 +11225,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10920,7 +11237,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10933,7 +11250,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -10953,7 +11270,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10965,7 +11282,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10978,7 +11295,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -10997,7 +11314,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11009,7 +11326,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11022,7 +11339,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -11053,7 +11370,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11065,7 +11382,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11078,7 +11395,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -11154,7 +11471,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11166,7 +11483,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11179,7 +11496,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -11228,7 +11545,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11240,7 +11557,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11253,7 +11570,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -11287,7 +11604,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11299,7 +11616,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11312,7 +11629,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -11364,7 +11681,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11376,7 +11693,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11389,7 +11706,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -11423,7 +11740,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11435,7 +11752,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11448,7 +11765,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -11467,7 +11784,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11479,7 +11796,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11492,7 +11809,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -11524,7 +11841,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11536,7 +11853,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11549,7 +11866,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -11630,7 +11947,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11642,7 +11959,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11655,7 +11972,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 type GetCallerResponse struct {
@@ -11672,7 +11989,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11684,7 +12001,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11697,7 +12014,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -11736,7 +12053,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11748,7 +12065,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11761,7 +12078,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 type ListTenantsResponse struct {
@@ -11774,7 +12091,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11786,7 +12103,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11799,7 +12116,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -11840,7 +12157,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11852,7 +12169,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11865,7 +12182,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -11976,7 +12293,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11988,7 +12305,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12001,7 +12318,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -12027,7 +12344,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12039,7 +12356,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12052,7 +12369,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -12076,7 +12393,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12088,7 +12405,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12101,7 +12418,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -12134,7 +12451,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[157]
+	mi := &file_limpet_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12146,7 +12463,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[157]
+	mi := &file_limpet_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12159,7 +12476,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -12181,7 +12498,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[158]
+	mi := &file_limpet_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12193,7 +12510,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[158]
+	mi := &file_limpet_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12206,7 +12523,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -12233,7 +12550,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[159]
+	mi := &file_limpet_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12245,7 +12562,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[159]
+	mi := &file_limpet_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12258,7 +12575,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -12276,7 +12593,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[160]
+	mi := &file_limpet_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12288,7 +12605,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[160]
+	mi := &file_limpet_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12301,7 +12618,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 type SaveSnapshotResponse struct {
@@ -12315,7 +12632,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[161]
+	mi := &file_limpet_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12327,7 +12644,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[161]
+	mi := &file_limpet_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12340,7 +12657,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -12372,7 +12689,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[162]
+	mi := &file_limpet_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12384,7 +12701,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[162]
+	mi := &file_limpet_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12397,7 +12714,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -12451,7 +12768,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[163]
+	mi := &file_limpet_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12463,7 +12780,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[163]
+	mi := &file_limpet_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12476,7 +12793,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -12495,7 +12812,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[164]
+	mi := &file_limpet_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12507,7 +12824,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[164]
+	mi := &file_limpet_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12520,7 +12837,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -12544,7 +12861,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[165]
+	mi := &file_limpet_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12556,7 +12873,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[165]
+	mi := &file_limpet_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12569,7 +12886,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -12607,7 +12924,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[166]
+	mi := &file_limpet_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12619,7 +12936,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[166]
+	mi := &file_limpet_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12632,7 +12949,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -12701,7 +13018,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"storedKeys\x12\x1b\n" +
 	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\x129\n" +
 	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\x12-\n" +
-	"\x13is_disk_nearly_full\x18\x14 \x01(\bR\x10isDiskNearlyFull\"\xf1\x01\n" +
+	"\x13is_disk_nearly_full\x18\x14 \x01(\bR\x10isDiskNearlyFull\"\x87\x02\n" +
 	"\x0fWorkflowProblem\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -12712,7 +13029,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06timers\x18\x06 \x01(\x03R\x06timers\x12\x10\n" +
 	"\x03run\x18\a \x01(\tR\x03run\x12\x16\n" +
 	"\x06reason\x18\b \x01(\tR\x06reason\x12\x17\n" +
-	"\await_ms\x18\t \x01(\x03R\x06waitMs\"p\n" +
+	"\await_ms\x18\t \x01(\x03R\x06waitMs\x12\x14\n" +
+	"\x05calls\x18\n" +
+	" \x01(\x03R\x05calls\"p\n" +
 	"\bLimitUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x12\n" +
@@ -13186,16 +13505,35 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aattempt\x18\x11 \x01(\x05R\aattempt\x125\n" +
 	"\x17is_from_earlier_attempt\x18\x12 \x01(\bR\x14isFromEarlierAttempt\x12\x17\n" +
 	"\astep_id\x18\x13 \x01(\tR\x06stepId\x12\x1b\n" +
-	"\tis_unused\x18\x14 \x01(\bR\bisUnused\"\x8d\x01\n" +
+	"\tis_unused\x18\x14 \x01(\bR\bisUnused\"\xa1\x01\n" +
 	"\x11ForgetStepRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x10\n" +
 	"\x03run\x18\x03 \x01(\tR\x03run\x12\x14\n" +
 	"\x05space\x18\x04 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x05 \x01(\tR\x03key\x12\x14\n" +
-	"\x05timer\x18\x06 \x01(\tR\x05timer\"&\n" +
+	"\x05timer\x18\x06 \x01(\tR\x05timer\x12\x12\n" +
+	"\x04call\x18\a \x01(\tR\x04call\"&\n" +
 	"\x12ForgetStepResponse\x12\x10\n" +
-	"\x03run\x18\x01 \x01(\tR\x03run\"7\n" +
+	"\x03run\x18\x01 \x01(\tR\x03run\"D\n" +
+	"\x14ListHeldCallsRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\x05R\x05limit\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor\"V\n" +
+	"\x15ListHeldCallsResponse\x12)\n" +
+	"\x05calls\x18\x01 \x03(\v2\x13.limpet.v1.HeldCallR\x05calls\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\x89\x01\n" +
+	"\bHeldCall\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\tR\x03run\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\x12\x14\n" +
+	"\x05timer\x18\x04 \x01(\tR\x05timer\x12\x12\n" +
+	"\x04step\x18\x05 \x01(\tR\x04step\x12\x17\n" +
+	"\astep_id\x18\x06 \x01(\tR\x06stepId\"J\n" +
+	"\x16SettleHeldCallsRequest\x12\x12\n" +
+	"\x04runs\x18\x01 \x03(\tR\x04runs\x12\x1c\n" +
+	"\tinterrupt\x18\x02 \x01(\bR\tinterrupt\"-\n" +
+	"\x17SettleHeldCallsResponse\x12\x12\n" +
+	"\x04runs\x18\x01 \x03(\tR\x04runs\"7\n" +
 	"\x11RestoreRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\"1\n" +
@@ -13710,7 +14048,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1f\n" +
 	"\vstored_keys\x18\x05 \x01(\x03R\n" +
-	"storedKeys2\xe00\n" +
+	"storedKeys2\x8e2\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -13744,7 +14082,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tRetryRuns\x12\x1b.limpet.v1.RetryRunsRequest\x1a\x1c.limpet.v1.RetryRunsResponse\x12F\n" +
 	"\tListSteps\x12\x1b.limpet.v1.ListStepsRequest\x1a\x1c.limpet.v1.ListStepsResponse\x12I\n" +
 	"\n" +
-	"ForgetStep\x12\x1c.limpet.v1.ForgetStepRequest\x1a\x1d.limpet.v1.ForgetStepResponse\x12I\n" +
+	"ForgetStep\x12\x1c.limpet.v1.ForgetStepRequest\x1a\x1d.limpet.v1.ForgetStepResponse\x12R\n" +
+	"\rListHeldCalls\x12\x1f.limpet.v1.ListHeldCallsRequest\x1a .limpet.v1.ListHeldCallsResponse\x12X\n" +
+	"\x0fSettleHeldCalls\x12!.limpet.v1.SettleHeldCallsRequest\x1a\".limpet.v1.SettleHeldCallsResponse\x12I\n" +
 	"\n" +
 	"RestoreRun\x12\x1c.limpet.v1.RestoreRunRequest\x1a\x1d.limpet.v1.RestoreRunResponse\x12I\n" +
 	"\n" +
@@ -13815,7 +14155,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 167)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 172)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -13882,167 +14222,172 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*StepInfo)(nil),                   // 62: limpet.v1.StepInfo
 	(*ForgetStepRequest)(nil),          // 63: limpet.v1.ForgetStepRequest
 	(*ForgetStepResponse)(nil),         // 64: limpet.v1.ForgetStepResponse
-	(*RestoreRunRequest)(nil),          // 65: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 66: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 67: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 68: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 69: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 70: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 71: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 72: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 73: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 74: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 75: limpet.v1.MoveRunPinResponse
-	(*ListStickyKeysRequest)(nil),      // 76: limpet.v1.ListStickyKeysRequest
-	(*ListStickyKeysResponse)(nil),     // 77: limpet.v1.ListStickyKeysResponse
-	(*StickyKeyInfo)(nil),              // 78: limpet.v1.StickyKeyInfo
-	(*KeySpaceCount)(nil),              // 79: limpet.v1.KeySpaceCount
-	(*WorkerKeySpace)(nil),             // 80: limpet.v1.WorkerKeySpace
-	(*GetStickyKeyRequest)(nil),        // 81: limpet.v1.GetStickyKeyRequest
-	(*GetStickyKeyResponse)(nil),       // 82: limpet.v1.GetStickyKeyResponse
-	(*DescribeKeyRequest)(nil),         // 83: limpet.v1.DescribeKeyRequest
-	(*DescribeKeyResponse)(nil),        // 84: limpet.v1.DescribeKeyResponse
-	(*KeyFolderInfo)(nil),              // 85: limpet.v1.KeyFolderInfo
-	(*KeyDeparture)(nil),               // 86: limpet.v1.KeyDeparture
-	(*CallMethodRequest)(nil),          // 87: limpet.v1.CallMethodRequest
-	(*CallMethodResponse)(nil),         // 88: limpet.v1.CallMethodResponse
-	(*ReleaseStickyKeyRequest)(nil),    // 89: limpet.v1.ReleaseStickyKeyRequest
-	(*ReleaseStickyKeyResponse)(nil),   // 90: limpet.v1.ReleaseStickyKeyResponse
-	(*ImportStoredKeysRequest)(nil),    // 91: limpet.v1.ImportStoredKeysRequest
-	(*ImportStoredKeysResponse)(nil),   // 92: limpet.v1.ImportStoredKeysResponse
-	(*UploadListPartRequest)(nil),      // 93: limpet.v1.UploadListPartRequest
-	(*UploadListPartResponse)(nil),     // 94: limpet.v1.UploadListPartResponse
-	(*DeleteStoredKeysRequest)(nil),    // 95: limpet.v1.DeleteStoredKeysRequest
-	(*DeleteStoredKeysResponse)(nil),   // 96: limpet.v1.DeleteStoredKeysResponse
-	(*ListDisksRequest)(nil),           // 97: limpet.v1.ListDisksRequest
-	(*ListDisksResponse)(nil),          // 98: limpet.v1.ListDisksResponse
-	(*DiskInfo)(nil),                   // 99: limpet.v1.DiskInfo
-	(*ForgetDiskRequest)(nil),          // 100: limpet.v1.ForgetDiskRequest
-	(*ForgetDiskResponse)(nil),         // 101: limpet.v1.ForgetDiskResponse
-	(*ListFiltersRequest)(nil),         // 102: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 103: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 104: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 105: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 106: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 107: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 108: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 109: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 110: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 111: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 112: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 113: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 114: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 115: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 116: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 117: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 118: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 119: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 120: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 121: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 122: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 123: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 124: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 125: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 126: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 127: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 128: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 129: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 130: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 131: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 132: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 133: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 134: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 135: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 136: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 137: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 138: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 139: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 140: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 141: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 142: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 143: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 144: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 145: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 146: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 147: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 148: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 149: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 150: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 151: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 152: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 153: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 154: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 155: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 156: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 157: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 158: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 159: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 160: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 161: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 162: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 163: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 164: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 165: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 166: limpet.v1.RestoreSnapshotResponse
-	(*KeyLimitUse)(nil),                // 167: limpet.v1.KeyLimitUse
-	(*DrainInfo)(nil),                  // 168: limpet.v1.DrainInfo
-	(*WorkerResource)(nil),             // 169: limpet.v1.WorkerResource
-	(*KeyResource)(nil),                // 170: limpet.v1.KeyResource
-	(WorkerMode)(0),                    // 171: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 172: limpet.v1.DrainKeys
-	(*RefusalCount)(nil),               // 173: limpet.v1.RefusalCount
-	(*RunPoint)(nil),                   // 174: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 175: limpet.v1.CallTimes
-	(*TrafficInfo)(nil),                // 176: limpet.v1.TrafficInfo
-	(*StoredKeyInfo)(nil),              // 177: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 178: limpet.v1.KeyEventInfo
-	(*PortStatus)(nil),                 // 179: limpet.v1.PortStatus
-	(*ImportedKey)(nil),                // 180: limpet.v1.ImportedKey
-	(*ListPart)(nil),                   // 181: limpet.v1.ListPart
-	(*TenantLimits)(nil),               // 182: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 183: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 184: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 185: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 186: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 187: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 188: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 189: limpet.v1.GetClassRequest
-	(*ReadListRequest)(nil),            // 190: limpet.v1.ReadListRequest
-	(*ExplainRequest)(nil),             // 191: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 192: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 193: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 194: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 195: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 196: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 197: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 198: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 199: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 200: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 201: limpet.v1.GetClassResponse
-	(*ReadListResponse)(nil),           // 202: limpet.v1.ReadListResponse
-	(*Explanation)(nil),                // 203: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 204: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 205: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 206: limpet.v1.PlanRunResponse
+	(*ListHeldCallsRequest)(nil),       // 65: limpet.v1.ListHeldCallsRequest
+	(*ListHeldCallsResponse)(nil),      // 66: limpet.v1.ListHeldCallsResponse
+	(*HeldCall)(nil),                   // 67: limpet.v1.HeldCall
+	(*SettleHeldCallsRequest)(nil),     // 68: limpet.v1.SettleHeldCallsRequest
+	(*SettleHeldCallsResponse)(nil),    // 69: limpet.v1.SettleHeldCallsResponse
+	(*RestoreRunRequest)(nil),          // 70: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 71: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 72: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 73: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 74: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 75: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 76: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 77: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 78: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 79: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 80: limpet.v1.MoveRunPinResponse
+	(*ListStickyKeysRequest)(nil),      // 81: limpet.v1.ListStickyKeysRequest
+	(*ListStickyKeysResponse)(nil),     // 82: limpet.v1.ListStickyKeysResponse
+	(*StickyKeyInfo)(nil),              // 83: limpet.v1.StickyKeyInfo
+	(*KeySpaceCount)(nil),              // 84: limpet.v1.KeySpaceCount
+	(*WorkerKeySpace)(nil),             // 85: limpet.v1.WorkerKeySpace
+	(*GetStickyKeyRequest)(nil),        // 86: limpet.v1.GetStickyKeyRequest
+	(*GetStickyKeyResponse)(nil),       // 87: limpet.v1.GetStickyKeyResponse
+	(*DescribeKeyRequest)(nil),         // 88: limpet.v1.DescribeKeyRequest
+	(*DescribeKeyResponse)(nil),        // 89: limpet.v1.DescribeKeyResponse
+	(*KeyFolderInfo)(nil),              // 90: limpet.v1.KeyFolderInfo
+	(*KeyDeparture)(nil),               // 91: limpet.v1.KeyDeparture
+	(*CallMethodRequest)(nil),          // 92: limpet.v1.CallMethodRequest
+	(*CallMethodResponse)(nil),         // 93: limpet.v1.CallMethodResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 94: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 95: limpet.v1.ReleaseStickyKeyResponse
+	(*ImportStoredKeysRequest)(nil),    // 96: limpet.v1.ImportStoredKeysRequest
+	(*ImportStoredKeysResponse)(nil),   // 97: limpet.v1.ImportStoredKeysResponse
+	(*UploadListPartRequest)(nil),      // 98: limpet.v1.UploadListPartRequest
+	(*UploadListPartResponse)(nil),     // 99: limpet.v1.UploadListPartResponse
+	(*DeleteStoredKeysRequest)(nil),    // 100: limpet.v1.DeleteStoredKeysRequest
+	(*DeleteStoredKeysResponse)(nil),   // 101: limpet.v1.DeleteStoredKeysResponse
+	(*ListDisksRequest)(nil),           // 102: limpet.v1.ListDisksRequest
+	(*ListDisksResponse)(nil),          // 103: limpet.v1.ListDisksResponse
+	(*DiskInfo)(nil),                   // 104: limpet.v1.DiskInfo
+	(*ForgetDiskRequest)(nil),          // 105: limpet.v1.ForgetDiskRequest
+	(*ForgetDiskResponse)(nil),         // 106: limpet.v1.ForgetDiskResponse
+	(*ListFiltersRequest)(nil),         // 107: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 108: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 109: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 110: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 111: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 112: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 113: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 114: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 115: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 116: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 117: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 118: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 119: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 120: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 121: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 122: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 123: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 124: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 125: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 126: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 127: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 128: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 129: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 130: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 131: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 132: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 133: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 134: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 135: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 136: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 137: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 138: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 139: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 140: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 141: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 142: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 143: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 144: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 145: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 146: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 147: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 148: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 149: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 150: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 151: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 152: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 153: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 154: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 155: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 156: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 157: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 158: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 159: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 160: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 161: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 162: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 163: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 164: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 165: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 166: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 167: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 168: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 169: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 170: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 171: limpet.v1.RestoreSnapshotResponse
+	(*KeyLimitUse)(nil),                // 172: limpet.v1.KeyLimitUse
+	(*DrainInfo)(nil),                  // 173: limpet.v1.DrainInfo
+	(*WorkerResource)(nil),             // 174: limpet.v1.WorkerResource
+	(*KeyResource)(nil),                // 175: limpet.v1.KeyResource
+	(WorkerMode)(0),                    // 176: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 177: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 178: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 179: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 180: limpet.v1.CallTimes
+	(*TrafficInfo)(nil),                // 181: limpet.v1.TrafficInfo
+	(*StoredKeyInfo)(nil),              // 182: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 183: limpet.v1.KeyEventInfo
+	(*PortStatus)(nil),                 // 184: limpet.v1.PortStatus
+	(*ImportedKey)(nil),                // 185: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 186: limpet.v1.ListPart
+	(*TenantLimits)(nil),               // 187: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 188: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 189: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 190: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 191: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 192: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 193: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 194: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 195: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 196: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 197: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 198: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 199: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 200: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 201: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 202: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 203: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 204: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 205: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 206: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 207: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 208: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 209: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 210: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 211: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
-	167, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
+	172, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
 	5,   // 4: limpet.v1.NodeInfo.storage:type_name -> limpet.v1.NodeStorage
 	14,  // 5: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	17,  // 6: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	80,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	85,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	14,  // 8: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	168, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	71,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	99,  // 11: limpet.v1.GetWorkerResponse.disk:type_name -> limpet.v1.DiskInfo
-	169, // 12: limpet.v1.GetWorkerResponse.resources:type_name -> limpet.v1.WorkerResource
-	170, // 13: limpet.v1.GetWorkerResponse.reserved_for:type_name -> limpet.v1.KeyResource
-	171, // 14: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	172, // 15: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	168, // 16: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	173, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	76,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	104, // 11: limpet.v1.GetWorkerResponse.disk:type_name -> limpet.v1.DiskInfo
+	174, // 12: limpet.v1.GetWorkerResponse.resources:type_name -> limpet.v1.WorkerResource
+	175, // 13: limpet.v1.GetWorkerResponse.reserved_for:type_name -> limpet.v1.KeyResource
+	176, // 14: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	177, // 15: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	173, // 16: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	22,  // 17: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	26,  // 18: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	24,  // 19: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -14053,237 +14398,242 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	22,  // 24: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	22,  // 25: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	37,  // 26: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	173, // 27: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
-	174, // 28: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	174, // 29: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	178, // 27: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	179, // 28: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	179, // 29: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
 	35,  // 30: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
 	43,  // 31: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
 	44,  // 32: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
 	44,  // 33: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
 	46,  // 34: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
 	47,  // 35: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	175, // 36: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	180, // 36: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
 	48,  // 37: limpet.v1.CallInfo.summary:type_name -> limpet.v1.CallSummary
 	49,  // 38: limpet.v1.CallSummary.step_names:type_name -> limpet.v1.StepCount
 	46,  // 39: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	71,  // 40: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	76,  // 40: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
 	52,  // 41: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
 	62,  // 42: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
 	53,  // 43: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
 	46,  // 44: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
 	62,  // 45: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	71,  // 46: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	78,  // 47: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	79,  // 48: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	80,  // 49: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	176, // 50: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
-	170, // 51: limpet.v1.StickyKeyInfo.resource:type_name -> limpet.v1.KeyResource
-	169, // 52: limpet.v1.WorkerKeySpace.resource:type_name -> limpet.v1.WorkerResource
-	78,  // 53: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	46,  // 54: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	82,  // 55: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	86,  // 56: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	177, // 57: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	167, // 58: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	178, // 59: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	85,  // 60: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
-	179, // 61: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
-	99,  // 62: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
-	78,  // 63: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	180, // 64: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	181, // 65: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
-	99,  // 66: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
-	104, // 67: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	104, // 68: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	104, // 69: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	111, // 70: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	111, // 71: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	111, // 72: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	118, // 73: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	118, // 74: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	118, // 75: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	118, // 76: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	127, // 77: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	127, // 78: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	132, // 79: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	132, // 80: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	132, // 81: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	132, // 82: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	141, // 83: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	148, // 84: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	148, // 85: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	153, // 86: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	182, // 87: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	182, // 88: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	153, // 89: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	182, // 90: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	153, // 91: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	153, // 92: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	162, // 93: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	162, // 94: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 95: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	6,   // 96: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	8,   // 97: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	10,  // 98: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	183, // 99: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	184, // 100: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	185, // 101: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	186, // 102: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	12,  // 103: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	15,  // 104: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	18,  // 105: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	20,  // 106: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	31,  // 107: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	33,  // 108: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	27,  // 109: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	29,  // 110: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	35,  // 111: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 112: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 113: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	39,  // 114: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	50,  // 115: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	50,  // 116: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	187, // 117: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	54,  // 118: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	56,  // 119: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	58,  // 120: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	41,  // 121: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	60,  // 122: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	63,  // 123: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
-	65,  // 124: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	67,  // 125: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	69,  // 126: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	72,  // 127: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	74,  // 128: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	76,  // 129: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	81,  // 130: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	89,  // 131: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	83,  // 132: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	87,  // 133: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	188, // 134: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	189, // 135: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	91,  // 136: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	190, // 137: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
-	93,  // 138: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
-	95,  // 139: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	97,  // 140: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
-	100, // 141: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
-	191, // 142: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	192, // 143: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	193, // 144: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	194, // 145: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	116, // 146: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	119, // 147: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	121, // 148: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	123, // 149: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	102, // 150: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	105, // 151: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	107, // 152: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	109, // 153: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	112, // 154: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	114, // 155: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	130, // 156: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	133, // 157: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	135, // 158: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	137, // 159: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	125, // 160: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	128, // 161: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	139, // 162: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	142, // 163: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	144, // 164: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	151, // 165: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	154, // 166: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	156, // 167: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	158, // 168: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	146, // 169: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	149, // 170: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	160, // 171: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	163, // 172: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	165, // 173: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 174: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 175: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 176: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 177: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	195, // 178: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	196, // 179: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	197, // 180: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	198, // 181: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 182: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 183: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 184: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 185: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 186: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 187: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 188: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 189: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 190: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 191: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 192: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 193: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	51,  // 194: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	51,  // 195: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	199, // 196: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	55,  // 197: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	57,  // 198: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	59,  // 199: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 200: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	61,  // 201: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	64,  // 202: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
-	66,  // 203: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	68,  // 204: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	70,  // 205: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	73,  // 206: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	75,  // 207: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	77,  // 208: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	82,  // 209: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	90,  // 210: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	84,  // 211: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	88,  // 212: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	200, // 213: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	201, // 214: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	92,  // 215: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	202, // 216: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
-	94,  // 217: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
-	96,  // 218: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	98,  // 219: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
-	101, // 220: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
-	203, // 221: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	204, // 222: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	205, // 223: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	206, // 224: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	117, // 225: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	120, // 226: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	122, // 227: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	124, // 228: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	103, // 229: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	106, // 230: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	108, // 231: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	110, // 232: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	113, // 233: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	115, // 234: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	131, // 235: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	134, // 236: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	136, // 237: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	138, // 238: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	126, // 239: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	129, // 240: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	140, // 241: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	143, // 242: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	145, // 243: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	152, // 244: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	155, // 245: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	157, // 246: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	159, // 247: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	147, // 248: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	150, // 249: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	161, // 250: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	164, // 251: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	166, // 252: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	174, // [174:253] is the sub-list for method output_type
-	95,  // [95:174] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	67,  // 46: limpet.v1.ListHeldCallsResponse.calls:type_name -> limpet.v1.HeldCall
+	76,  // 47: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	83,  // 48: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	84,  // 49: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	85,  // 50: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	181, // 51: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
+	175, // 52: limpet.v1.StickyKeyInfo.resource:type_name -> limpet.v1.KeyResource
+	174, // 53: limpet.v1.WorkerKeySpace.resource:type_name -> limpet.v1.WorkerResource
+	83,  // 54: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	46,  // 55: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	87,  // 56: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	91,  // 57: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	182, // 58: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	172, // 59: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	183, // 60: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	90,  // 61: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
+	184, // 62: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
+	104, // 63: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
+	83,  // 64: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	185, // 65: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	186, // 66: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	104, // 67: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
+	109, // 68: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	109, // 69: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	109, // 70: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	116, // 71: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	116, // 72: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	116, // 73: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	123, // 74: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	123, // 75: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	123, // 76: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	123, // 77: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	132, // 78: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	132, // 79: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	137, // 80: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	137, // 81: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	137, // 82: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	137, // 83: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	146, // 84: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	153, // 85: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	153, // 86: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	158, // 87: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	187, // 88: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	187, // 89: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	158, // 90: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	187, // 91: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	158, // 92: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	158, // 93: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	167, // 94: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	167, // 95: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 96: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	6,   // 97: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	8,   // 98: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	10,  // 99: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	188, // 100: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	189, // 101: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	190, // 102: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	191, // 103: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	12,  // 104: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	15,  // 105: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	18,  // 106: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	20,  // 107: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	31,  // 108: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	33,  // 109: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	27,  // 110: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	29,  // 111: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	35,  // 112: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 113: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 114: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	39,  // 115: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	50,  // 116: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	50,  // 117: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	192, // 118: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	54,  // 119: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	56,  // 120: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	58,  // 121: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	41,  // 122: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	60,  // 123: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	63,  // 124: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
+	65,  // 125: limpet.v1.Admin.ListHeldCalls:input_type -> limpet.v1.ListHeldCallsRequest
+	68,  // 126: limpet.v1.Admin.SettleHeldCalls:input_type -> limpet.v1.SettleHeldCallsRequest
+	70,  // 127: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	72,  // 128: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	74,  // 129: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	77,  // 130: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	79,  // 131: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	81,  // 132: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	86,  // 133: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	94,  // 134: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	88,  // 135: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	92,  // 136: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	193, // 137: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	194, // 138: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	96,  // 139: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	195, // 140: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	98,  // 141: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	100, // 142: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	102, // 143: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
+	105, // 144: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
+	196, // 145: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	197, // 146: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	198, // 147: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	199, // 148: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	121, // 149: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	124, // 150: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	126, // 151: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	128, // 152: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	107, // 153: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	110, // 154: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	112, // 155: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	114, // 156: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	117, // 157: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	119, // 158: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	135, // 159: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	138, // 160: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	140, // 161: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	142, // 162: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	130, // 163: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	133, // 164: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	144, // 165: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	147, // 166: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	149, // 167: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	156, // 168: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	159, // 169: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	161, // 170: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	163, // 171: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	151, // 172: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	154, // 173: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	165, // 174: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	168, // 175: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	170, // 176: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 177: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 178: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 179: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 180: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	200, // 181: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	201, // 182: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	202, // 183: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	203, // 184: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 185: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 186: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 187: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 188: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 189: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 190: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 191: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 192: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 193: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 194: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 195: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 196: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	51,  // 197: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	51,  // 198: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	204, // 199: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	55,  // 200: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	57,  // 201: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	59,  // 202: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 203: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	61,  // 204: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	64,  // 205: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
+	66,  // 206: limpet.v1.Admin.ListHeldCalls:output_type -> limpet.v1.ListHeldCallsResponse
+	69,  // 207: limpet.v1.Admin.SettleHeldCalls:output_type -> limpet.v1.SettleHeldCallsResponse
+	71,  // 208: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	73,  // 209: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	75,  // 210: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	78,  // 211: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	80,  // 212: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	82,  // 213: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	87,  // 214: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	95,  // 215: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	89,  // 216: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	93,  // 217: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	205, // 218: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	206, // 219: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	97,  // 220: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	207, // 221: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	99,  // 222: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	101, // 223: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	103, // 224: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
+	106, // 225: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
+	208, // 226: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	209, // 227: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	210, // 228: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	211, // 229: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	122, // 230: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	125, // 231: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	127, // 232: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	129, // 233: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	108, // 234: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	111, // 235: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	113, // 236: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	115, // 237: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	118, // 238: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	120, // 239: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	136, // 240: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	139, // 241: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	141, // 242: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	143, // 243: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	131, // 244: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	134, // 245: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	145, // 246: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	148, // 247: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	150, // 248: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	157, // 249: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	160, // 250: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	162, // 251: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	164, // 252: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	152, // 253: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	155, // 254: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	166, // 255: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	169, // 256: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	171, // 257: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	177, // [177:258] is the sub-list for method output_type
+	96,  // [96:177] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -14300,14 +14650,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[121].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   167,
+			NumMessages:   172,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -51,6 +51,8 @@ const (
 	Admin_RetryRuns_FullMethodName          = "/limpet.v1.Admin/RetryRuns"
 	Admin_ListSteps_FullMethodName          = "/limpet.v1.Admin/ListSteps"
 	Admin_ForgetStep_FullMethodName         = "/limpet.v1.Admin/ForgetStep"
+	Admin_ListHeldCalls_FullMethodName      = "/limpet.v1.Admin/ListHeldCalls"
+	Admin_SettleHeldCalls_FullMethodName    = "/limpet.v1.Admin/SettleHeldCalls"
 	Admin_RestoreRun_FullMethodName         = "/limpet.v1.Admin/RestoreRun"
 	Admin_ReleaseKey_FullMethodName         = "/limpet.v1.Admin/ReleaseKey"
 	Admin_ListPins_FullMethodName           = "/limpet.v1.Admin/ListPins"
@@ -158,6 +160,10 @@ type AdminClient interface {
 	ListSteps(ctx context.Context, in *ListStepsRequest, opts ...grpc.CallOption) (*ListStepsResponse, error)
 	// Removes one stored step of a call or a timer, so that its function runs again in the next attempt.
 	ForgetStep(ctx context.Context, in *ForgetStepRequest, opts ...grpc.CallOption) (*ForgetStepResponse, error)
+	// Returns the calls that are held after a restore, because they may have done their at-most-once work since the backup.
+	ListHeldCalls(ctx context.Context, in *ListHeldCallsRequest, opts ...grpc.CallOption) (*ListHeldCallsResponse, error)
+	// Lets held calls go on.
+	SettleHeldCalls(ctx context.Context, in *SettleHeldCallsRequest, opts ...grpc.CallOption) (*SettleHeldCallsResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
 	RestoreRun(ctx context.Context, in *RestoreRunRequest, opts ...grpc.CallOption) (*RestoreRunResponse, error)
 	// Frees an idempotency key, so that another run can start with it.
@@ -539,6 +545,26 @@ func (c *adminClient) ForgetStep(ctx context.Context, in *ForgetStepRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ForgetStepResponse)
 	err := c.cc.Invoke(ctx, Admin_ForgetStep_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListHeldCalls(ctx context.Context, in *ListHeldCallsRequest, opts ...grpc.CallOption) (*ListHeldCallsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListHeldCallsResponse)
+	err := c.cc.Invoke(ctx, Admin_ListHeldCalls_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) SettleHeldCalls(ctx context.Context, in *SettleHeldCallsRequest, opts ...grpc.CallOption) (*SettleHeldCallsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SettleHeldCallsResponse)
+	err := c.cc.Invoke(ctx, Admin_SettleHeldCalls_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1112,6 +1138,10 @@ type AdminServer interface {
 	ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error)
 	// Removes one stored step of a call or a timer, so that its function runs again in the next attempt.
 	ForgetStep(context.Context, *ForgetStepRequest) (*ForgetStepResponse, error)
+	// Returns the calls that are held after a restore, because they may have done their at-most-once work since the backup.
+	ListHeldCalls(context.Context, *ListHeldCallsRequest) (*ListHeldCallsResponse, error)
+	// Lets held calls go on.
+	SettleHeldCalls(context.Context, *SettleHeldCallsRequest) (*SettleHeldCallsResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
 	RestoreRun(context.Context, *RestoreRunRequest) (*RestoreRunResponse, error)
 	// Frees an idempotency key, so that another run can start with it.
@@ -1295,6 +1325,12 @@ func (UnimplementedAdminServer) ListSteps(context.Context, *ListStepsRequest) (*
 }
 func (UnimplementedAdminServer) ForgetStep(context.Context, *ForgetStepRequest) (*ForgetStepResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ForgetStep not implemented")
+}
+func (UnimplementedAdminServer) ListHeldCalls(context.Context, *ListHeldCallsRequest) (*ListHeldCallsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListHeldCalls not implemented")
+}
+func (UnimplementedAdminServer) SettleHeldCalls(context.Context, *SettleHeldCallsRequest) (*SettleHeldCallsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SettleHeldCalls not implemented")
 }
 func (UnimplementedAdminServer) RestoreRun(context.Context, *RestoreRunRequest) (*RestoreRunResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreRun not implemented")
@@ -1985,6 +2021,42 @@ func _Admin_ForgetStep_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ForgetStep(ctx, req.(*ForgetStepRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListHeldCalls_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListHeldCallsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListHeldCalls(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListHeldCalls_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListHeldCalls(ctx, req.(*ListHeldCallsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_SettleHeldCalls_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SettleHeldCallsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).SettleHeldCalls(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_SettleHeldCalls_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).SettleHeldCalls(ctx, req.(*SettleHeldCallsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2993,6 +3065,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ForgetStep",
 			Handler:    _Admin_ForgetStep_Handler,
+		},
+		{
+			MethodName: "ListHeldCalls",
+			Handler:    _Admin_ListHeldCalls_Handler,
+		},
+		{
+			MethodName: "SettleHeldCalls",
+			Handler:    _Admin_SettleHeldCalls_Handler,
 		},
 		{
 			MethodName: "RestoreRun",

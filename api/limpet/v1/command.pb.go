@@ -889,7 +889,7 @@ func (x KeyTraffic_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyTraffic_State.Descriptor instead.
 func (KeyTraffic_State) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95, 0}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97, 0}
 }
 
 // Entry is the content of a Raft log entry: the leader's time and a list of commands, which are applied in order.
@@ -1035,6 +1035,8 @@ type Command struct {
 	//	*Command_PutStep
 	//	*Command_MarkUnusedSteps
 	//	*Command_ForgetStep
+	//	*Command_SettleHeldCalls
+	//	*Command_PutNote
 	//	*Command_ReleasePin
 	//	*Command_MovePin
 	//	*Command_ReleaseStickyKey
@@ -1641,6 +1643,24 @@ func (x *Command) GetForgetStep() *ForgetStep {
 	return nil
 }
 
+func (x *Command) GetSettleHeldCalls() *SettleHeldCalls {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_SettleHeldCalls); ok {
+			return x.SettleHeldCalls
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetPutNote() *PutNote {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_PutNote); ok {
+			return x.PutNote
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetReleasePin() *ReleasePin {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_ReleasePin); ok {
@@ -2052,6 +2072,14 @@ type Command_ForgetStep struct {
 	ForgetStep *ForgetStep `protobuf:"bytes,532,opt,name=forget_step,json=forgetStep,proto3,oneof"`
 }
 
+type Command_SettleHeldCalls struct {
+	SettleHeldCalls *SettleHeldCalls `protobuf:"bytes,533,opt,name=settle_held_calls,json=settleHeldCalls,proto3,oneof"`
+}
+
+type Command_PutNote struct {
+	PutNote *PutNote `protobuf:"bytes,534,opt,name=put_note,json=putNote,proto3,oneof"`
+}
+
 type Command_ReleasePin struct {
 	ReleasePin *ReleasePin `protobuf:"bytes,600,opt,name=release_pin,json=releasePin,proto3,oneof"`
 }
@@ -2245,6 +2273,10 @@ func (*Command_PutStep) isCommand_Kind() {}
 func (*Command_MarkUnusedSteps) isCommand_Kind() {}
 
 func (*Command_ForgetStep) isCommand_Kind() {}
+
+func (*Command_SettleHeldCalls) isCommand_Kind() {}
+
+func (*Command_PutNote) isCommand_Kind() {}
 
 func (*Command_ReleasePin) isCommand_Kind() {}
 
@@ -6145,7 +6177,10 @@ type TriggerRuns struct {
 	Runs []*RunSpec `protobuf:"bytes,2,rep,name=runs,proto3" json:"runs,omitempty"`
 	// Applied after the runs have started, so that a call of a parked key needs no further entry. An outdated read is ignored, and
 	// the leader then loads the key. Since level 10.
-	Load          *LoadKeys `protobuf:"bytes,3,opt,name=load,proto3" json:"load,omitempty"`
+	Load *LoadKeys `protobuf:"bytes,3,opt,name=load,proto3" json:"load,omitempty"`
+	// Set if the node has searched the history for the failed call that the only run continues. It has no record if that is gone.
+	// Since level 11.
+	Past          *PastRuns `protobuf:"bytes,4,opt,name=past,proto3" json:"past,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6197,6 +6232,13 @@ func (x *TriggerRuns) GetRuns() []*RunSpec {
 func (x *TriggerRuns) GetLoad() *LoadKeys {
 	if x != nil {
 		return x.Load
+	}
+	return nil
+}
+
+func (x *TriggerRuns) GetPast() *PastRuns {
+	if x != nil {
+		return x.Past
 	}
 	return nil
 }
@@ -6613,7 +6655,9 @@ type CancelTasks struct {
 	// Also cancel the runs that the tasks have started, regardless of the setting cancel-children.
 	Children bool `protobuf:"varint,5,opt,name=children,proto3" json:"children,omitempty"`
 	// Also cancel free runs, whose keys then leave their workers unsaved. Since level 8; earlier levels always do.
-	DiscardState  bool `protobuf:"varint,6,opt,name=discard_state,json=discardState,proto3" json:"discard_state,omitempty"`
+	DiscardState bool `protobuf:"varint,6,opt,name=discard_state,json=discardState,proto3" json:"discard_state,omitempty"`
+	// Refuse the command if a call has begun a step that runs at most once. Since level 11.
+	IsByTicket    bool `protobuf:"varint,7,opt,name=is_by_ticket,json=isByTicket,proto3" json:"is_by_ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6686,6 +6730,13 @@ func (x *CancelTasks) GetChildren() bool {
 func (x *CancelTasks) GetDiscardState() bool {
 	if x != nil {
 		return x.DiscardState
+	}
+	return false
+}
+
+func (x *CancelTasks) GetIsByTicket() bool {
+	if x != nil {
+		return x.IsByTicket
 	}
 	return false
 }
@@ -10211,10 +10262,12 @@ type ForgetStep struct {
 	RunId string    `protobuf:"bytes,4,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
 	Past  *PastRuns `protobuf:"bytes,5,opt,name=past,proto3" json:"past,omitempty"`
 	// The timer, if run_id is empty. The node sets read.
-	Space         string     `protobuf:"bytes,6,opt,name=space,proto3" json:"space,omitempty"`
-	Key           string     `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
-	Timer         string     `protobuf:"bytes,8,opt,name=timer,proto3" json:"timer,omitempty"`
-	Read          *HeadsRead `protobuf:"bytes,9,opt,name=read,proto3" json:"read,omitempty"`
+	Space string     `protobuf:"bytes,6,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string     `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
+	Timer string     `protobuf:"bytes,8,opt,name=timer,proto3" json:"timer,omitempty"`
+	Read  *HeadsRead `protobuf:"bytes,9,opt,name=read,proto3" json:"read,omitempty"`
+	// True to forget one call of another key instead. The name in step is then the ID of its run. Since level 11.
+	IsCall        bool `protobuf:"varint,10,opt,name=is_call,json=isCall,proto3" json:"is_call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10312,6 +10365,160 @@ func (x *ForgetStep) GetRead() *HeadsRead {
 	return nil
 }
 
+func (x *ForgetStep) GetIsCall() bool {
+	if x != nil {
+		return x.IsCall
+	}
+	return false
+}
+
+// SettleHeldCalls lets calls go on that are held after a restore. It ignores runs that aren't held. Since level 11.
+type SettleHeldCalls struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	RunIds   []string               `protobuf:"bytes,2,rep,name=run_ids,json=runIds,proto3" json:"run_ids,omitempty"`
+	// True if their work counts as interrupted. Otherwise, it runs.
+	Interrupt     bool   `protobuf:"varint,3,opt,name=interrupt,proto3" json:"interrupt,omitempty"`
+	Actor         string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettleHeldCalls) Reset() {
+	*x = SettleHeldCalls{}
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettleHeldCalls) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettleHeldCalls) ProtoMessage() {}
+
+func (x *SettleHeldCalls) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettleHeldCalls.ProtoReflect.Descriptor instead.
+func (*SettleHeldCalls) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *SettleHeldCalls) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *SettleHeldCalls) GetRunIds() []string {
+	if x != nil {
+		return x.RunIds
+	}
+	return nil
+}
+
+func (x *SettleHeldCalls) GetInterrupt() bool {
+	if x != nil {
+		return x.Interrupt
+	}
+	return false
+}
+
+func (x *SettleHeldCalls) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+// PutNote stores a note with the key of a call; see PutNoteRequest. Since level 11.
+type PutNote struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	TaskRunId     string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt       int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Era           int64                  `protobuf:"varint,4,opt,name=era,proto3" json:"era,omitempty"`
+	Note          string                 `protobuf:"bytes,5,opt,name=note,proto3" json:"note,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutNote) Reset() {
+	*x = PutNote{}
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutNote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutNote) ProtoMessage() {}
+
+func (x *PutNote) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutNote.ProtoReflect.Descriptor instead.
+func (*PutNote) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *PutNote) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *PutNote) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *PutNote) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *PutNote) GetEra() int64 {
+	if x != nil {
+		return x.Era
+	}
+	return 0
+}
+
+func (x *PutNote) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
 // PutFolder changes the record of a key's folder. If the worker no longer holds the key with the fence, the command only starts the
 // calls with this fence again. Since level 10.
 type PutFolder struct {
@@ -10331,7 +10538,7 @@ type PutFolder struct {
 
 func (x *PutFolder) Reset() {
 	*x = PutFolder{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10343,7 +10550,7 @@ func (x *PutFolder) String() string {
 func (*PutFolder) ProtoMessage() {}
 
 func (x *PutFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10356,7 +10563,7 @@ func (x *PutFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFolder.ProtoReflect.Descriptor instead.
 func (*PutFolder) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PutFolder) GetTenantId() string {
@@ -10428,7 +10635,7 @@ type ReportTraffic struct {
 
 func (x *ReportTraffic) Reset() {
 	*x = ReportTraffic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10440,7 +10647,7 @@ func (x *ReportTraffic) String() string {
 func (*ReportTraffic) ProtoMessage() {}
 
 func (x *ReportTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10453,7 +10660,7 @@ func (x *ReportTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTraffic.ProtoReflect.Descriptor instead.
 func (*ReportTraffic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ReportTraffic) GetNode() string {
@@ -10486,7 +10693,7 @@ type KeyTraffic struct {
 
 func (x *KeyTraffic) Reset() {
 	*x = KeyTraffic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10498,7 +10705,7 @@ func (x *KeyTraffic) String() string {
 func (*KeyTraffic) ProtoMessage() {}
 
 func (x *KeyTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10511,7 +10718,7 @@ func (x *KeyTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyTraffic.ProtoReflect.Descriptor instead.
 func (*KeyTraffic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *KeyTraffic) GetTenantId() string {
@@ -10568,7 +10775,7 @@ type ConfirmRemovedFolders struct {
 
 func (x *ConfirmRemovedFolders) Reset() {
 	*x = ConfirmRemovedFolders{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10580,7 +10787,7 @@ func (x *ConfirmRemovedFolders) String() string {
 func (*ConfirmRemovedFolders) ProtoMessage() {}
 
 func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10593,7 +10800,7 @@ func (x *ConfirmRemovedFolders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRemovedFolders.ProtoReflect.Descriptor instead.
 func (*ConfirmRemovedFolders) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ConfirmRemovedFolders) GetTenantId() string {
@@ -10633,7 +10840,7 @@ type ForgetDisk struct {
 
 func (x *ForgetDisk) Reset() {
 	*x = ForgetDisk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10645,7 +10852,7 @@ func (x *ForgetDisk) String() string {
 func (*ForgetDisk) ProtoMessage() {}
 
 func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10658,7 +10865,7 @@ func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDisk.ProtoReflect.Descriptor instead.
 func (*ForgetDisk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ForgetDisk) GetTenantId() string {
@@ -10718,7 +10925,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10730,7 +10937,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[98]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10743,7 +10950,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -10802,7 +11009,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10814,7 +11021,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10827,7 +11034,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -10890,7 +11097,7 @@ type UploadListPart struct {
 
 func (x *UploadListPart) Reset() {
 	*x = UploadListPart{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10902,7 +11109,7 @@ func (x *UploadListPart) String() string {
 func (*UploadListPart) ProtoMessage() {}
 
 func (x *UploadListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10915,7 +11122,7 @@ func (x *UploadListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
 func (*UploadListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *UploadListPart) GetTenantId() string {
@@ -10949,7 +11156,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10961,7 +11168,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10974,7 +11181,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -11030,7 +11237,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11042,7 +11249,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11055,7 +11262,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -11079,7 +11286,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11091,7 +11298,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11104,7 +11311,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -11142,7 +11349,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11154,7 +11361,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11167,7 +11374,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -11202,7 +11409,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11214,7 +11421,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11227,7 +11434,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -11261,7 +11468,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11273,7 +11480,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11286,7 +11493,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -11342,7 +11549,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11354,7 +11561,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11367,7 +11574,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -11401,7 +11608,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[108]
+	mi := &file_limpet_v1_command_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11413,7 +11620,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[108]
+	mi := &file_limpet_v1_command_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11426,7 +11633,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -11480,7 +11687,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[109]
+	mi := &file_limpet_v1_command_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11492,7 +11699,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[109]
+	mi := &file_limpet_v1_command_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11505,7 +11712,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -11556,7 +11763,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[110]
+	mi := &file_limpet_v1_command_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11568,7 +11775,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[110]
+	mi := &file_limpet_v1_command_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11581,7 +11788,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -11621,7 +11828,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xa7'\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xa4(\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -11698,7 +11905,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\bput_step\x18\x92\x04 \x01(\v2\x12.limpet.v1.PutStepH\x00R\aputStep\x12I\n" +
 	"\x11mark_unused_steps\x18\x93\x04 \x01(\v2\x1a.limpet.v1.MarkUnusedStepsH\x00R\x0fmarkUnusedSteps\x129\n" +
 	"\vforget_step\x18\x94\x04 \x01(\v2\x15.limpet.v1.ForgetStepH\x00R\n" +
-	"forgetStep\x129\n" +
+	"forgetStep\x12I\n" +
+	"\x11settle_held_calls\x18\x95\x04 \x01(\v2\x1a.limpet.v1.SettleHeldCallsH\x00R\x0fsettleHeldCalls\x120\n" +
+	"\bput_note\x18\x96\x04 \x01(\v2\x12.limpet.v1.PutNoteH\x00R\aputNote\x129\n" +
 	"\vrelease_pin\x18\xd8\x04 \x01(\v2\x15.limpet.v1.ReleasePinH\x00R\n" +
 	"releasePin\x120\n" +
 	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePin\x12L\n" +
@@ -12111,11 +12320,12 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\tR\vincarnation\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"{\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xa4\x01\n" +
 	"\vTriggerRuns\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
 	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\x12'\n" +
-	"\x04load\x18\x03 \x01(\v2\x13.limpet.v1.LoadKeysR\x04load\"\x81\x05\n" +
+	"\x04load\x18\x03 \x01(\v2\x13.limpet.v1.LoadKeysR\x04load\x12'\n" +
+	"\x04past\x18\x04 \x01(\v2\x13.limpet.v1.PastRunsR\x04past\"\x81\x05\n" +
 	"\aRunSpec\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -12158,14 +12368,16 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
 	"\x05fault\x18\x04 \x01(\tR\x05fault\x12\x18\n" +
-	"\arelease\x18\x05 \x01(\bR\arelease\"\xab\x01\n" +
+	"\arelease\x18\x05 \x01(\bR\arelease\"\xcd\x01\n" +
 	"\vCancelTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1a\n" +
 	"\bchildren\x18\x05 \x01(\bR\bchildren\x12#\n" +
-	"\rdiscard_state\x18\x06 \x01(\bR\fdiscardState\"\xe9\x02\n" +
+	"\rdiscard_state\x18\x06 \x01(\bR\fdiscardState\x12 \n" +
+	"\fis_by_ticket\x18\a \x01(\bR\n" +
+	"isByTicket\"\xe9\x02\n" +
 	"\vReplayTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +
@@ -12462,7 +12674,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
 	"\x03era\x18\x04 \x01(\x03R\x03era\x12)\n" +
-	"\x05steps\x18\x05 \x03(\v2\x13.limpet.v1.StepNameR\x05steps\"\x90\x02\n" +
+	"\x05steps\x18\x05 \x03(\v2\x13.limpet.v1.StepNameR\x05steps\"\xa9\x02\n" +
 	"\n" +
 	"ForgetStep\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12'\n" +
@@ -12473,7 +12685,20 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05space\x18\x06 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\a \x01(\tR\x03key\x12\x14\n" +
 	"\x05timer\x18\b \x01(\tR\x05timer\x12(\n" +
-	"\x04read\x18\t \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\xec\x01\n" +
+	"\x04read\x18\t \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\x12\x17\n" +
+	"\ais_call\x18\n" +
+	" \x01(\bR\x06isCall\"{\n" +
+	"\x0fSettleHeldCalls\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x17\n" +
+	"\arun_ids\x18\x02 \x03(\tR\x06runIds\x12\x1c\n" +
+	"\tinterrupt\x18\x03 \x01(\bR\tinterrupt\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\"\x86\x01\n" +
+	"\aPutNote\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
+	"\x03era\x18\x04 \x01(\x03R\x03era\x12\x12\n" +
+	"\x04note\x18\x05 \x01(\tR\x04note\"\xec\x01\n" +
 	"\tPutFolder\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x14\n" +
@@ -12672,7 +12897,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                 // 0: limpet.v1.Strategy
 	(ConditionKind)(0),            // 1: limpet.v1.ConditionKind
@@ -12783,34 +13008,36 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*PutStep)(nil),               // 106: limpet.v1.PutStep
 	(*MarkUnusedSteps)(nil),       // 107: limpet.v1.MarkUnusedSteps
 	(*ForgetStep)(nil),            // 108: limpet.v1.ForgetStep
-	(*PutFolder)(nil),             // 109: limpet.v1.PutFolder
-	(*ReportTraffic)(nil),         // 110: limpet.v1.ReportTraffic
-	(*KeyTraffic)(nil),            // 111: limpet.v1.KeyTraffic
-	(*ConfirmRemovedFolders)(nil), // 112: limpet.v1.ConfirmRemovedFolders
-	(*ForgetDisk)(nil),            // 113: limpet.v1.ForgetDisk
-	(*RenewFence)(nil),            // 114: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),      // 115: limpet.v1.ImportStoredKeys
-	(*UploadListPart)(nil),        // 116: limpet.v1.UploadListPart
-	(*DeleteStoredKeys)(nil),      // 117: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),              // 118: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),              // 119: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),             // 120: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),            // 121: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),       // 122: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),          // 123: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),         // 124: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),            // 125: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),           // 126: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),          // 127: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),           // 128: limpet.v1.WorkerClass
-	(*Commit)(nil),                // 129: limpet.v1.Commit
-	(*CallTimes)(nil),             // 130: limpet.v1.CallTimes
-	(*MethodStep)(nil),            // 131: limpet.v1.MethodStep
-	(*LateStep)(nil),              // 132: limpet.v1.LateStep
-	(*StepName)(nil),              // 133: limpet.v1.StepName
-	(*FolderChange)(nil),          // 134: limpet.v1.FolderChange
-	(*ImportedKey)(nil),           // 135: limpet.v1.ImportedKey
-	(*ListPart)(nil),              // 136: limpet.v1.ListPart
+	(*SettleHeldCalls)(nil),       // 109: limpet.v1.SettleHeldCalls
+	(*PutNote)(nil),               // 110: limpet.v1.PutNote
+	(*PutFolder)(nil),             // 111: limpet.v1.PutFolder
+	(*ReportTraffic)(nil),         // 112: limpet.v1.ReportTraffic
+	(*KeyTraffic)(nil),            // 113: limpet.v1.KeyTraffic
+	(*ConfirmRemovedFolders)(nil), // 114: limpet.v1.ConfirmRemovedFolders
+	(*ForgetDisk)(nil),            // 115: limpet.v1.ForgetDisk
+	(*RenewFence)(nil),            // 116: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),      // 117: limpet.v1.ImportStoredKeys
+	(*UploadListPart)(nil),        // 118: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),      // 119: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),              // 120: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),              // 121: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),             // 122: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),            // 123: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),       // 124: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),          // 125: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),         // 126: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),            // 127: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),           // 128: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),          // 129: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),           // 130: limpet.v1.WorkerClass
+	(*Commit)(nil),                // 131: limpet.v1.Commit
+	(*CallTimes)(nil),             // 132: limpet.v1.CallTimes
+	(*MethodStep)(nil),            // 133: limpet.v1.MethodStep
+	(*LateStep)(nil),              // 134: limpet.v1.LateStep
+	(*StepName)(nil),              // 135: limpet.v1.StepName
+	(*FolderChange)(nil),          // 136: limpet.v1.FolderChange
+	(*ImportedKey)(nil),           // 137: limpet.v1.ImportedKey
+	(*ListPart)(nil),              // 138: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	17,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -12873,113 +13100,116 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	106, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
 	107, // 58: limpet.v1.Command.mark_unused_steps:type_name -> limpet.v1.MarkUnusedSteps
 	108, // 59: limpet.v1.Command.forget_step:type_name -> limpet.v1.ForgetStep
-	101, // 60: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	102, // 61: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	103, // 62: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
-	104, // 63: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	114, // 64: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	115, // 65: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	117, // 66: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	118, // 67: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	119, // 68: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	116, // 69: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
-	109, // 70: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
-	112, // 71: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
-	113, // 72: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
-	110, // 73: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
-	105, // 74: limpet.v1.Command.claim_resource:type_name -> limpet.v1.ClaimResource
-	122, // 75: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	124, // 76: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	125, // 77: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	126, // 78: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	28,  // 79: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	22,  // 80: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	28,  // 81: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	32,  // 82: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	32,  // 83: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 84: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	46,  // 85: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	49,  // 86: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	50,  // 87: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	31,  // 88: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	127, // 89: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	43,  // 90: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	45,  // 91: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	47,  // 92: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	46,  // 93: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 94: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	33,  // 95: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 96: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 97: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 98: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 99: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	35,  // 100: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 101: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 102: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	42,  // 103: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 104: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 105: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 106: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	44,  // 107: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 108: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	43,  // 109: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 110: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	128, // 111: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	54,  // 112: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	54,  // 113: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	54,  // 114: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 115: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	54,  // 116: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	44,  // 117: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 118: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 119: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	62,  // 120: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	119, // 121: limpet.v1.TriggerRuns.load:type_name -> limpet.v1.LoadKeys
-	45,  // 122: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 123: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 124: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	64,  // 125: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	67,  // 126: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 127: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 128: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 129: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	68,  // 130: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 131: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	72,  // 132: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	74,  // 133: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 134: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 135: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	129, // 136: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	130, // 137: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	130, // 138: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	89,  // 139: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	91,  // 140: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	94,  // 141: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	62,  // 142: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	54,  // 143: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	67,  // 144: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	131, // 145: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	132, // 146: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	133, // 147: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
-	133, // 148: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
-	67,  // 149: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
-	120, // 150: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
-	134, // 151: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
-	111, // 152: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
-	15,  // 153: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
-	120, // 154: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
-	135, // 155: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	120, // 156: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	136, // 157: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	120, // 158: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	120, // 159: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	121, // 160: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	123, // 161: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	162, // [162:162] is the sub-list for method output_type
-	162, // [162:162] is the sub-list for method input_type
-	162, // [162:162] is the sub-list for extension type_name
-	162, // [162:162] is the sub-list for extension extendee
-	0,   // [0:162] is the sub-list for field type_name
+	109, // 60: limpet.v1.Command.settle_held_calls:type_name -> limpet.v1.SettleHeldCalls
+	110, // 61: limpet.v1.Command.put_note:type_name -> limpet.v1.PutNote
+	101, // 62: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	102, // 63: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	103, // 64: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	104, // 65: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	116, // 66: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	117, // 67: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	119, // 68: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	120, // 69: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	121, // 70: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	118, // 71: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	111, // 72: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
+	114, // 73: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
+	115, // 74: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
+	112, // 75: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
+	105, // 76: limpet.v1.Command.claim_resource:type_name -> limpet.v1.ClaimResource
+	124, // 77: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	126, // 78: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	127, // 79: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	128, // 80: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	28,  // 81: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	22,  // 82: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	28,  // 83: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	32,  // 84: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	32,  // 85: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 86: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	46,  // 87: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	49,  // 88: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	50,  // 89: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	31,  // 90: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	129, // 91: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	43,  // 92: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	45,  // 93: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	47,  // 94: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	46,  // 95: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 96: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	33,  // 97: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 98: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 99: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 100: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 101: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	35,  // 102: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 103: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 104: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	42,  // 105: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 106: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 107: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 108: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	44,  // 109: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 110: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	43,  // 111: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 112: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	130, // 113: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	54,  // 114: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	54,  // 115: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	54,  // 116: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 117: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	54,  // 118: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	44,  // 119: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 120: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 121: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	62,  // 122: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	121, // 123: limpet.v1.TriggerRuns.load:type_name -> limpet.v1.LoadKeys
+	67,  // 124: limpet.v1.TriggerRuns.past:type_name -> limpet.v1.PastRuns
+	45,  // 125: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 126: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 127: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	64,  // 128: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	67,  // 129: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 130: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 131: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 132: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	68,  // 133: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 134: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	72,  // 135: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	74,  // 136: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 137: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 138: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	131, // 139: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	132, // 140: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	132, // 141: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	89,  // 142: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	91,  // 143: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	94,  // 144: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	62,  // 145: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	54,  // 146: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	67,  // 147: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	133, // 148: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	134, // 149: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	135, // 150: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	135, // 151: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	67,  // 152: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	122, // 153: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	136, // 154: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
+	113, // 155: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
+	15,  // 156: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
+	122, // 157: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
+	137, // 158: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	122, // 159: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	138, // 160: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	122, // 161: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	122, // 162: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	123, // 163: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	125, // 164: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	165, // [165:165] is the sub-list for method output_type
+	165, // [165:165] is the sub-list for method input_type
+	165, // [165:165] is the sub-list for extension type_name
+	165, // [165:165] is the sub-list for extension extendee
+	0,   // [0:165] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -13048,6 +13278,8 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_PutStep)(nil),
 		(*Command_MarkUnusedSteps)(nil),
 		(*Command_ForgetStep)(nil),
+		(*Command_SettleHeldCalls)(nil),
+		(*Command_PutNote)(nil),
 		(*Command_ReleasePin)(nil),
 		(*Command_MovePin)(nil),
 		(*Command_ReleaseStickyKey)(nil),
@@ -13085,7 +13317,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      16,
-			NumMessages:   111,
+			NumMessages:   113,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

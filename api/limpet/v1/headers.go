@@ -95,6 +95,15 @@ const StickyKeyPrefix = "limpet.key."
 // ProblemKeysStuck is the code of [WorkflowProblem] for keys that can't be saved.
 const ProblemKeysStuck = "KEYS_STUCK"
 
+// ProblemCallsHeld is the code of [WorkflowProblem] for calls that wait for an operator after a restore.
+const ProblemCallsHeld = "CALLS_HELD"
+
+// HookChildKeyPrefix begins the child key of each call that a hook makes. No later attempt asks for such a call.
+const HookChildKeyPrefix = "hook-"
+
+// MaxNoteBytes limits the note of a key.
+const MaxNoteBytes = 64 << 10
+
 // ProblemPlainKeyLimit is a code of [WorkflowProblem].
 const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 

@@ -11,6 +11,7 @@ const labels: Record<string, string> = {
   STEPS_INTERRUPTED: 'Interrupted by worker',
   WORKFLOW_PAUSED: 'Workflow paused',
   RETRY_BACKOFF: 'Waiting to retry',
+  HELD_IN_DOUBT: 'Held after a restore',
   WORKER_SUSPECT: 'Worker not connected',
   DISPATCHED_NOT_STARTED: 'Waiting for worker to start it',
   CONCURRENCY_LIMIT: 'Concurrency limit reached',

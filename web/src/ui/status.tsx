@@ -17,6 +17,7 @@ const signs: Record<string, [Tone, IconName, string]> = {
   INTERRUPTED: ['bad', 'alert', 'interrupted'],
   RAISED: ['idle', 'failed', 'raised an error'],
   UNSTORABLE: ['bad', 'alert', 'result not stored'],
+  CALL_FAILED: ['idle', 'failed', 'call failed'],
   REFUSED: ['idle', 'info', 'refused'],
   CANCELLED: ['idle', 'cancelled', 'cancelled'],
   SKIPPED: ['idle', 'skipped', 'skipped'],

@@ -41,10 +41,12 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
         {s.label && !isOfMethod && <b>{s.label}: </b>}
         {s.childRun ? <a href={href(['runs', s.childRun])}>{s.text}</a> : s.text}
         {s.label && isOfMethod && <span class="muted">, {s.label}</span>}
-        {s.isFromEarlierAttempt && <span class="muted">, from {s.attempt ? `attempt ${s.attempt}` : 'an earlier try of the timer'}</span>}
+        {s.isFromEarlierAttempt && <span class="muted">, from {s.attempt ? `attempt ${s.attempt}` : 'an earlier run'}</span>}
         {isInterrupted && <span class="result">It has begun, but its outcome is unknown. It doesn’t run again.</span>}
         {s.isUnused && <span class="result">Unused: the call has completed without asking for this step, so its effect may have happened twice.</span>}
         {s.status === 'RAISED' && <span class="muted">, has raised an error, and the method has gone on</span>}
+        {s.status === 'CANCELLED' && <span class="muted">, was cancelled, and the method has gone on</span>}
+        {s.status === 'CALL_FAILED' && <span class="muted">, has failed, and the method has gone on</span>}
         {s.status === 'UNSTORABLE' && <span class="muted">, has returned a result that can’t be stored</span>}
         {s.stepId && s.label && <code class="result">ID {s.stepId}</code>}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}

@@ -112,6 +112,7 @@ export interface WorkflowProblem {
    * TASKS_WAIT if a task run of this workflow has been queued for two minutes.
    * CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
    * KEYS_STUCK if keys can't leave their worker, because saving them keeps failing. workflow is their class or space.
+   * CALLS_HELD if calls of this class are held after a restore, and wait for an operator.
    * CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since.
    * It ends when the key has had no call for a minute. workflow is the class.
    */
@@ -133,6 +134,8 @@ export interface WorkflowProblem {
   reason: string;
   /** For TIMERS_LATE, CALLS_WAIT and TASKS_WAIT: the longest wait, rounded down to seconds. */
   waitMs: string;
+  /** For CALLS_HELD: the number of these calls. */
+  calls: string;
 }
 
 /** LimitUse says how much of a limit is in use. */
@@ -1029,7 +1032,8 @@ export interface StepInfo {
   /**
    * OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is never OPEN, but
    * RUNNING, or INTERRUPTED if its attempt has ended without an outcome. An ordinary step of a method can also have errors, each
-   * in an entry of its own: RAISED if the method has gone on after it, or UNSTORABLE if the function's result couldn't be stored.
+   * in an entry of its own: RAISED or CANCELLED if the method has gone on after it, or UNSTORABLE if the function's result couldn't
+   * be stored. CALL_FAILED is no step, but a failed call of another key, after which the method has gone on.
    */
   status: string;
   /** What the step does, for example: sleep 1h0m0s or event "approved". */
@@ -1047,7 +1051,10 @@ export interface StepInfo {
   event: string;
   /** ID of the child run. */
   childRun: string;
-  /** For the step of a method, the attempt that has run it, from 1. It is 0 if an earlier try of the timer has run it. */
+  /**
+   * For the step of a method, the attempt that has run it, from 1. It is 0 if an earlier try of the timer has run it, or a
+   * failed call that this call continues.
+   */
   attempt: number;
   /** True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt. */
   isFromEarlierAttempt: boolean;
@@ -1068,11 +1075,53 @@ export interface ForgetStepRequest {
   space: string;
   key: string;
   timer: string;
+  /** Instead of name: the ID of the run of a call that the call or the timer has made. Its next attempt makes a new call. */
+  call: string;
 }
 
 export interface ForgetStepResponse {
   /** The ID of the run, or empty for a timer. */
   run: string;
+}
+
+export interface ListHeldCallsRequest {
+  /** Maximum number of calls; 0 for 1000. */
+  limit: number;
+  /** Value of next in an earlier response, to continue that list. */
+  cursor: string;
+}
+
+export interface ListHeldCallsResponse {
+  calls: HeldCall[];
+  /** Cursor for the next page; empty if there is none. */
+  next: string;
+}
+
+/** HeldCall is a call that waits for an operator after a restore. */
+export interface HeldCall {
+  /** ID of the call's run. */
+  run: string;
+  /** The class, a slash and the key. */
+  key: string;
+  method: string;
+  /** Name of the timer that has started the call; empty for other calls. */
+  timer: string;
+  /** The step that would run next; empty if the whole method runs at most once. */
+  step: string;
+  /** The step's ID, which the program may have sent with a payment. Without a step, it is the call's ID. */
+  stepId: string;
+}
+
+export interface SettleHeldCallsRequest {
+  /** IDs or unique prefixes of the IDs of 1 to 1000 held calls. */
+  runs: string[];
+  /** True if their work has taken effect, or may have: a step then raises StepInterrupted, and a method fails. Otherwise, it runs. */
+  interrupt: boolean;
+}
+
+export interface SettleHeldCallsResponse {
+  /** IDs of the runs that were held, and now go on. */
+  runs: string[];
 }
 
 export interface RestoreRunRequest {
@@ -2114,6 +2163,10 @@ export interface Admin {
   ListSteps(request: ListStepsRequest): Promise<ListStepsResponse>;
   /** Removes one stored step of a call or a timer, so that its function runs again in the next attempt. */
   ForgetStep(request: ForgetStepRequest): Promise<ForgetStepResponse>;
+  /** Returns the calls that are held after a restore, because they may have done their at-most-once work since the backup. */
+  ListHeldCalls(request: ListHeldCallsRequest): Promise<ListHeldCallsResponse>;
+  /** Lets held calls go on. */
+  SettleHeldCalls(request: SettleHeldCallsRequest): Promise<SettleHeldCallsResponse>;
   /** Queues the evicted tasks of a run before their waits end. */
   RestoreRun(request: RestoreRunRequest): Promise<RestoreRunResponse>;
   /** Frees an idempotency key, so that another run can start with it. */

@@ -380,6 +380,8 @@ export interface Command {
   putStep?: PutStep | undefined;
   markUnusedSteps?: MarkUnusedSteps | undefined;
   forgetStep?: ForgetStep | undefined;
+  settleHeldCalls?: SettleHeldCalls | undefined;
+  putNote?: PutNote | undefined;
   releasePin?: ReleasePin | undefined;
   movePin?: MovePin | undefined;
   releaseStickyKey?: ReleaseStickyKey | undefined;
@@ -1073,7 +1075,14 @@ export interface TriggerRuns {
    * Applied after the runs have started, so that a call of a parked key needs no further entry. An outdated read is ignored, and
    * the leader then loads the key. Since level 10.
    */
-  load?: LoadKeys | undefined;
+  load?:
+    | LoadKeys
+    | undefined;
+  /**
+   * Set if the node has searched the history for the failed call that the only run continues. It has no record if that is gone.
+   * Since level 11.
+   */
+  past?: PastRuns | undefined;
 }
 
 export interface RunSpec {
@@ -1168,6 +1177,8 @@ export interface CancelTasks {
   children: boolean;
   /** Also cancel free runs, whose keys then leave their workers unsaved. Since level 8; earlier levels always do. */
   discardState: boolean;
+  /** Refuse the command if a call has begun a step that runs at most once. Since level 11. */
+  isByTicket: boolean;
 }
 
 /** ReplayTasks executes runs again, or task runs and all tasks that depend on them. */
@@ -1754,7 +1765,29 @@ export interface ForgetStep {
   space: string;
   key: string;
   timer: string;
-  read?: HeadsRead | undefined;
+  read?:
+    | HeadsRead
+    | undefined;
+  /** True to forget one call of another key instead. The name in step is then the ID of its run. Since level 11. */
+  isCall: boolean;
+}
+
+/** SettleHeldCalls lets calls go on that are held after a restore. It ignores runs that aren't held. Since level 11. */
+export interface SettleHeldCalls {
+  tenantId: string;
+  runIds: string[];
+  /** True if their work counts as interrupted. Otherwise, it runs. */
+  interrupt: boolean;
+  actor: string;
+}
+
+/** PutNote stores a note with the key of a call; see PutNoteRequest. Since level 11. */
+export interface PutNote {
+  tenantId: string;
+  taskRunId: string;
+  attempt: number;
+  era: string;
+  note: string;
 }
 
 /**
