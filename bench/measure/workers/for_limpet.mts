@@ -1,6 +1,6 @@
 // Limpet's TypeScript worker for `make peer-bench`.
 import { setTimeout as sleep } from 'node:timers/promises';
-import { App, Stateful, Stored, step } from 'limpet';
+import { App, currentCall, Stateful, Stored } from 'limpet';
 
 type Message = { n: number };
 
@@ -22,7 +22,7 @@ class Counter extends Stored<{ count: number }> {
 
 class Steps extends Stateful {
   async run({ n }: Message): Promise<number> {
-    for (let i = 0; i < stepsPerCall; i++) n = await step('identity', () => n);
+    for (let i = 0; i < stepsPerCall; i++) n = await currentCall().step('identity', () => n);
     return n;
   }
 }

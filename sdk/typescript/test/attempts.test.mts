@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { currentCallId, Stateful, Stored } from 'limpet';
+import { currentCall, Stateful, Stored } from 'limpet';
 import { nextChildKey } from '../dist/caller.js';
 import { Executor } from '../dist/cluster/executor.js';
 import { define } from '../dist/declare.js';
@@ -9,10 +9,6 @@ import { Instances } from '../dist/instances/instances.js';
 import { actionTypes, reportTypes } from '../dist/wire/link.js';
 import { fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, waitFor } from './support.mjs';
-
-test('currentCallId needs a call', () => {
-  assert.throws(currentCallId, /only during a call/);
-});
 
 test("a method's next attempt doesn't start a cancelled call with atMostOnce again", async () => {
   const { register, carts } = scripted({});
@@ -59,7 +55,7 @@ for (const [cause, takeBack] of Object.entries<(executor: Executor) => unknown>(
     const [seen, lines] = [[] as { signal: AbortSignal; callId: string }[], [] as string[]];
     class Slow extends Stateful {
       async hang() {
-        seen.push({ signal: this.signal, callId: currentCallId() });
+        seen.push({ signal: this.signal, callId: currentCall().id });
         await once(this.signal, 'abort');
       }
     }

@@ -8,18 +8,7 @@ import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import {
-  App,
-  type Chunk,
-  currentCall,
-  currentUser,
-  Port,
-  RetryAfterError,
-  Stateful,
-  Stored,
-  step,
-  type WorkerOptions,
-} from 'limpet';
+import { App, type Chunk, currentCall, Port, RetryAfterError, Stateful, Stored, type WorkerOptions } from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { createClient } from '../dist/adapter/hatchet.js';
 import { readVariables } from '../dist/base/settings.js';
@@ -356,9 +345,9 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     class Writer extends Stateful {
       async write() {
         const start = async (text: string) => runs[text]?.push(await (await note.runNoWait({ text })).runId);
-        await step('skipped', () => start('skipped'));
+        await currentCall().step('skipped', () => start('skipped'));
         for (let i = 0; i < 2; i++)
-          await assert.rejects(step('repeated', () => start('repeated').then(() => assert.fail())));
+          await assert.rejects(currentCall().step('repeated', () => start('repeated').then(() => assert.fail()), { retry: true }));
         await start('method');
         if (this.context.retryCount() === 0) throw new Error('again');
       }
@@ -387,7 +376,7 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
         };
         const isRetry = this.context.retryCount() > 0;
         for (const isBehindQueue of [true, false, true]) await (isBehindQueue !== isRetry ? startBehindQueue : start)();
-        await step('s', () => startBehindQueue().then(() => assert.ok(isRetry)));
+        await currentCall().step('s', () => startBehindQueue().then(() => assert.ok(isRetry)));
       }
     }
     const app = newApp();
@@ -411,7 +400,9 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     class Order extends Stateful {
       async pay() {
         const pay = (text: string) => wallets.key('k').pay({ runId: this.runId, text });
-        await step('card', () => Promise.reject(new Error('declined'))).catch(() => Promise.all(['a', 'b'].map(pay)));
+        await currentCall()
+          .step('card', () => Promise.reject(new Error('declined')))
+          .catch(() => Promise.all(['a', 'b'].map(pay)));
       }
     }
     const app = newApp();
@@ -426,9 +417,8 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     class Order extends Stateful {
       async pay() {
         const charge = () => (++payments === 1 ? once(this.signal, 'abort').then(() => 'first') : 'second');
-        if (++attempts === 1) await step('old', () => 1);
-        const receipt = await step('pay', charge);
-        await step('mail', () => Promise.reject(new Map()), { atMostOnce: true }).catch(() => {});
+        if (++attempts === 1) await currentCall().step('old', () => 1);
+        const receipt = await currentCall().step('pay', charge);
         return receipt;
       }
     }
@@ -439,8 +429,77 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.deepEqual([await call.result(), payments], ['first', 1]);
     await waitFor('the warnings', async () => {
       const lines = await cluster.run('run', 'logs', call.runId);
-      return /old/.test(lines) && /'mail', which will lack/.test(lines);
+      return /old/.test(lines);
     });
+  });
+
+  test('a retry keeps the failure before a fallback, and continues a failed call with its steps', async (t) => {
+    const effects: string[] = [];
+    const refundIds = new Set<string>();
+    class Bank extends Stateful {
+      card() {
+        effects.push('card');
+        throw new Error('declined');
+      }
+      wallet() {
+        effects.push('wallet');
+      }
+      async refund() {
+        const call = currentCall();
+        const isFirst = refundIds.size === 0;
+        refundIds.add(call.id);
+        await call.step('pay', () => effects.push('refund'));
+        if (isFirst) throw new Error('no receipt');
+      }
+    }
+    class Order extends Stateful {
+      async pay() {
+        const bank = banks.key('k');
+        await bank.card().catch(() => bank.wallet());
+        await bank.refund();
+        throw new Error('no mail');
+      }
+    }
+    const app = newApp();
+    const [banks, orders] = [app.stateful(Bank), app.stateful(Order, { methods: { pay: { retries: 1 } } })];
+    await startWorker(t, app);
+    await assert.rejects(orders.key('k').pay(), { reason: /^no mail\nNote: .*bank\/k wallet.*--call [\w-]+ --run/ });
+    assert.deepEqual([effects, refundIds.size], [['card', 'wallet', 'refund'], 1]);
+  });
+
+  test("a timer's next try finds its call, and is refused a changed call that runs at most once", async (t) => {
+    const effects: string[] = [];
+    let tries = 0;
+    class Wallet extends Stateful {
+      book() {
+        effects.push('book');
+      }
+      charge(_: number) {
+        effects.push('charge');
+      }
+    }
+    let refusal = '';
+    class Plan extends Stored<object> {
+      begin() {
+        this.timer('t').renew();
+      }
+      async renew() {
+        await wallets.key('k').book();
+        await wallets.key('k').charge(++tries).catch((error: Error) => {
+          refusal = error.message;
+        });
+        throw new Error('again');
+      }
+    }
+    const app = newApp();
+    const wallets = app.stateful(Wallet, { methods: { charge: { atMostOnce: true } } });
+    const plans = app.stateful(Plan, { state: {} });
+    await startWorker(t, app);
+    await plans.key('k').begin();
+    await waitFor('the refusal', () => refusal);
+    await plans.deleteKey('k');
+    assert.match(refusal, /wallet\/k charge runs at most once.*--call [\w-]+ --key 'plan\/k' --timer/);
+    assert.deepEqual(effects, ['book', 'charge']);
   });
 
   test('a method that rethrows the cancellation of an earlier call fails', async (t) => {
@@ -504,7 +563,7 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
   test('a call with a ticket has its user, and its event reaches a watcher in a namespace', async (t) => {
     class Board extends Stored<object> {
       signUp() {
-        this.publish(currentUser() ?? null);
+        this.publish(currentCall().user ?? null);
         return this.cursor;
       }
     }

@@ -3,8 +3,9 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
 import Bottleneck from 'bottleneck';
-import { type CurrentCall, currentCall, currentCallId, step, stepId } from 'limpet';
+import { type CurrentCall, currentCall } from 'limpet';
 import PQueue from 'p-queue';
+import { currentStep } from '../dist/scope.js';
 import { captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, textsOf } from './support.mjs';
 
@@ -41,11 +42,11 @@ for (const [name, createQueue] of Object.entries(queues)) {
     return { ...script, add, callAll };
   };
 
-  test(`behind ${name}, the free functions find another call, and the handle finds its own`, async () => {
+  test(`behind ${name}, a handle from the job finds another call, and the method's handle finds its own`, async () => {
     const { add, callAll } = setUp();
     const seen: Loose[] = await callAll(async (self) => {
       const call = currentCall();
-      const free = async () => currentCallId();
+      const free = async () => currentCall().id;
       return add(async () => ({ own: self.runId, id: call.id, user: call.user, free: await free().catch(() => '') }));
     });
     assert.ok(seen.some(({ own, free }) => own !== free));
@@ -59,7 +60,7 @@ for (const [name, createQueue] of Object.entries(queues)) {
   test(`behind ${name}, each step sends its own idempotency key`, async () => {
     const { add, callAll } = setUp();
     const keys: Loose[] = await callAll(() =>
-      currentCall().step('pay', async ({ id }) => ({ own: stepId(), sent: await add(async () => id) })),
+      currentCall().step('pay', async (step) => ({ own: step.id, sent: await add(async () => step.id) })),
     );
     assert.ok(keys.every(({ own, sent }) => own === sent));
     assert.equal(new Set(keys.map(({ sent }) => sent)).size, 3);
@@ -93,17 +94,53 @@ for (const [name, createQueue] of Object.entries(queues)) {
     const { add, callAll, carts, register, read } = setUp();
     const book = register((self) => self.state.lines.push('booked'));
     const retried = new Set<string>();
-    const ids: Loose[] = await callAll(({ key }) =>
-      step('book', async () => {
+    const places: Loose[] = await callAll(({ key }) =>
+      currentCall().step('book', async ({ id }) => {
         const inStep = currentCall();
-        const id = await add(() => inStep.run(() => carts.key('ledger').run(book).then(stepId)));
-        return retried.has(key) ? [id, stepId()] : retried.add(key) && fail();
+        const inJob = await add(() =>
+          inStep.run(() =>
+            carts
+              .key('ledger')
+              .run(book)
+              .then(() => currentStep()?.id),
+          ),
+        );
+        return retried.has(key) ? [inJob, id] : retried.add(key) && fail();
       }),
     );
-    assert.ok(ids.every(([inJob, own]) => inJob === own));
+    assert.ok(places.every(([inJob, own]) => inJob === own));
     assert.equal((await read('ledger')).lines.length, 3);
   });
 }
+
+test("a queue can start the method's job in the context of a step", async (t) => {
+  captureWarnings(t);
+  const queue = new PQueue({ concurrency: 1 });
+  const results = await scripted({}).run('k', async () => {
+    const call = currentCall();
+    const [queued, added] = [new Gate(), new Gate()];
+    const first = call.step('first', async () => {
+      await queue.add(() => {
+        queued.open();
+        return added.opened;
+      });
+      return tick('first');
+    });
+    await queued.opened;
+    const second = queue.add(async () => [currentStep()?.name, await call.step('second', () => 'second')]);
+    added.open();
+    return Promise.all([first, second]);
+  });
+  assert.deepEqual(results, ['first', ['first', 'second']]);
+});
+
+test('the library has no free functions that could find another call', async () => {
+  const names = ['step', 'yieldingStep', 'stepId', 'currentCallId', 'currentUser'];
+  assert.deepEqual(
+    Object.keys(await import('limpet')).filter((name) => names.includes(name)),
+    [],
+  );
+});
 
 test('a handle needs a call, and takes no step after its method', async () => {
   assert.throws(currentCall, /only during a call/);
@@ -145,17 +182,24 @@ test('a job that a failed step has left in the queue does not repeat the call of
     queue.start();
     return Promise.allSettled(jobs).then((ends) => ends.map(({ status }) => status));
   };
-  assert.deepEqual(await run('k', () => step('pay', pay).catch(() => step('pay', pay))), ['rejected', 'fulfilled']);
+  assert.deepEqual(
+    await run('k', () =>
+      currentCall()
+        .step('pay', pay)
+        .catch(() => currentCall().step('pay', pay, { retry: true })),
+    ),
+    ['rejected', 'fulfilled'],
+  );
   assert.deepEqual(await read('wallet'), { count: 1 });
 });
 
-test("a step of the method's handle inside another step causes a warning", async (t) => {
+test("a step of the method's handle after an await in another step causes a warning", async (t) => {
   const warnings = captureWarnings(t);
   await scripted({}).run('k', async () => {
     const call = currentCall();
     await Promise.all(['a', 'b'].map((name) => call.step(name, () => tick())));
     assert.deepEqual(warnings, []);
-    await call.step('deposit', () => call.step('charge', () => 1));
+    await call.step('deposit', () => tick().then(() => call.step('charge', () => 1)));
   });
   assert.match(warnings.join(), /inside the step 'deposit'.*inner steps.*currentCall\(\) inside/);
 });
@@ -166,34 +210,12 @@ test('the handles of a hook and a shared method take no step', async () => {
   await peek('k', refuses(/shared method/));
 });
 
-test('the free function passes no argument, and shares its names and IDs with the handle', async () => {
-  const { cluster, run } = scripted({});
-  const ids: unknown[] = [];
-  cluster.killWorkerAfterStep('s', { stored: false });
-  await run('k', () => {
-    if (ids.length > 0) return currentCall().step('s', ({ id }) => ids.push(id));
-    return step('s', (...args) => ids.push(stepId(), ...args));
-  });
-  assert.deepEqual(ids, [ids[0], ids[0]]);
-});
-
-test("the method's handle counts for the method inside a step, with one warning", async (t) => {
-  const warnings = captureWarnings(t);
-  await scripted({}).run('k', async () => {
-    const call = currentCall();
-    for (let i = 0; i < 2; i++)
-      await step('s', () => assert.throws(() => call.run(stepId), /only inside the function/));
-  });
-  assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /inside the step 's'.*currentCall\(\) inside/);
-});
-
 test("a step's handle records the text of a job with the step", async () => {
   const { cluster, carts, register } = scripted({});
   cluster.killWorkerAfterStep('s');
   const action = register((self) => {
     const inMethod = AsyncLocalStorage.snapshot();
-    return step('s', () => {
+    return currentCall().step('s', () => {
       const inStep = currentCall();
       return inMethod(() => inStep.run(() => self.stream('a')));
     });

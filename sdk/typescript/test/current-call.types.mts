@@ -1,5 +1,5 @@
 // The compiler checks this file. It never runs.
-import { type CurrentCall, currentCall, step } from 'limpet';
+import { type CurrentCall, currentCall } from 'limpet';
 
 type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
 const hasType =
@@ -60,8 +60,4 @@ await call.step('s', () => [1n]);
 await call.step('s', () => ({ receipt: make<Receipt>() }));
 // @ts-expect-error a promise in place of the function
 await call.step('s', make<Receipt>());
-
-// The free function keeps its types.
-hasType<Response>()(await step('s', () => fetch('')));
-// @ts-expect-error it passes no argument
-await step('s', ({ id }: { id: string }) => id);
+await call.step('s', () => 1, { retry: true, independent: true });

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { App, RetryAfterError, Stateful, Stored, step } from 'limpet';
+import { App, currentCall, RetryAfterError, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { fail } from './scripted.mjs';
 import { settle } from './support.mjs';
@@ -18,7 +18,7 @@ function setUp() {
       if (note('limited') === 1) throw new RetryAfterError('later', { after: '1h' });
     }
     async deliver(text: string) {
-      await step('send', () => note(`send ${text}`));
+      await currentCall().step('send', () => note(`send ${text}`));
       if (text === 'old') fail();
     }
     tick() {
@@ -126,7 +126,7 @@ for (const kind of ['attempt', 'try'] as const) {
         this.timer('t').parent();
       }
       async parent(): Promise<void> {
-        await step('begin', () => {
+        await currentCall().step('begin', () => {
           jobs
             .key('child')
             .child()

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
-import { Stateful, step } from 'limpet';
+import { currentCall, Stateful } from 'limpet';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
 import type { FindStale } from '../dist/instances/leftovers.js';
@@ -177,7 +177,11 @@ test('a rescue saves the result of a cancelled attempt, unless a step has thrown
     }
     async order(takesStep: boolean) {
       controller.abort();
-      return takesStep ? step('pay', () => 'paid').catch(() => 'declined') : 'complete';
+      return takesStep
+        ? currentCall()
+            .step('pay', () => 'paid')
+            .catch(() => 'declined')
+        : 'complete';
     }
   }
   const definition = define(Shop, { saves: 'onLeave', fenced: true });

@@ -1,7 +1,7 @@
 // The limits of streamed text, and the readers that attach to a running call.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Chunk, step } from 'limpet';
+import { type Chunk, currentCall } from 'limpet';
 import { decodeCall } from '../dist/call-list.js';
 import { Assignment } from '../dist/wire/assignment.js';
 import { RpcError } from '../dist/wire/connection.js';
@@ -35,7 +35,7 @@ test('a step records the text that fits, and its replay drops the rest of the at
   const { cluster, carts, register } = scripted({});
   cluster.killWorkerAfterStep('s');
   const action = register(async (self) => {
-    await step('s', async () => {
+    await currentCall().step('s', async () => {
       for (const letter of 'abc') await self.stream(letter.repeat(1 << 20));
     });
     await self.stream('d');
@@ -47,15 +47,15 @@ test("the steps of a call keep 8 MiB of text, which doesn't count for the 16 MiB
   const { cluster, carts, register, run } = scripted({});
   cluster.killWorkerAfterStep('e');
   const withText = (self: Loose, name: string, valueBytes: number) =>
-    step(name, () => self.stream(name.repeat((2 << 20) - 10)).then(() => 'v'.repeat(valueBytes)));
+    currentCall().step(name, () => self.stream(name.repeat((2 << 20) - 10)).then(() => 'v'.repeat(valueBytes)));
   // Each line break takes two bytes in a step, but only one in the stream.
   const action = register(async (self) => {
-    for (const name of 'abcde') await step(name, () => self.stream(name + '\n'.repeat(1_000_000)));
+    for (const name of 'abcde') await currentCall().step(name, () => self.stream(name + '\n'.repeat(1_000_000)));
   });
   assert.equal(await describeAll(await carts.key('k').run.start(action)), 'abcde<restart>abcd<dropped>');
   await run('k', async (self) => {
     for (const name of 'abcd') await withText(self, name, 1 << 20);
-    for (const name of 'efgh') await step(name, () => 'v'.repeat(2_900_000));
+    for (const name of 'efgh') await currentCall().step(name, () => 'v'.repeat(2_900_000));
     await assert.rejects(withText(self, 'i', 1 << 20), { code: 'limpet.state_limit' });
   });
 });

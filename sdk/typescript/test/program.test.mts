@@ -5,7 +5,7 @@ import {
   App,
   AppError,
   CallError,
-  currentUser,
+  currentCall,
   log,
   NonRetryableError,
   RetryAfterError,
@@ -26,7 +26,7 @@ class Room extends Stored<{ lines: string[]; picture?: Uint8Array }> {
   }
   say(text: string) {
     this.state.lines.push(text);
-    this.publish({ text, user: currentUser() ?? null });
+    this.publish({ text, user: currentCall().user ?? null });
     if (text === 'rude') throw new AppError('too_rude', 'be polite');
     return this.state.lines.length;
   }

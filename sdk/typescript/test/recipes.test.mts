@@ -1,7 +1,7 @@
 // Tests the manual's recipes at their failures. tests/documents runs the commands of their pages on a real node.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { type App, ClusterError, log } from 'limpet';
+import { type App, CallError, ClusterError, currentCall, log } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import * as deletion from '../examples/recipes/delete-user.mjs';
 import * as listing from '../examples/recipes/list-conversations.mjs';
@@ -80,6 +80,22 @@ test('wishes arrive once and in order, although the answers are lost', async (t)
   await cluster.advance('1m');
   assert.deepEqual(batches, [1, 100, 100, 50]);
   assert.deepEqual(await warehouse.show(), items);
+  assert.deepEqual(cluster.timers(outbox.customers, 'ada'), {});
+});
+
+test('wishes are sent again if the outcome of their call is gone', async (t) => {
+  const cluster = startCluster(t, outbox);
+  const warehouse = outbox.warehouses.key('main');
+  let firstTimer: string | undefined;
+  const receive = async (wishes: Parameters<typeof warehouse.receive>[0]) => {
+    firstTimer ??= currentCall().id;
+    if (currentCall().id === firstTimer) throw new CallError('run', 'FAILED', 'it is gone', 'limpet.not_recorded');
+    await warehouse.receive(wishes);
+  };
+  t.mock.method(outbox.warehouses, 'key', () => ({ receive }));
+  await outbox.customers.key('ada').buy('lamp');
+  await cluster.advance('1m');
+  assert.deepEqual(await warehouse.show(), ['lamp']);
   assert.deepEqual(cluster.timers(outbox.customers, 'ada'), {});
 });
 

@@ -56,16 +56,44 @@ export function scripted(state: Loose, load?: Action) {
   };
 }
 
-/** captureWarnings collects the lines that a fake cluster prints. */
-export function captureWarnings(t: TestContext): string[] {
+/** captureWarnings collects the lines that a fake cluster prints. It passes the originals of steps' errors to `originals`. */
+export function captureWarnings(t: TestContext, originals: string[] = []): string[] {
   const lines: string[] = [];
-  t.mock.method(console, 'error', (line: string) => lines.push(line));
+  t.mock.method(console, 'error', (line: string) => {
+    if (!line.includes('ExperimentalWarning')) (line.includes(' has thrown an error: ') ? originals : lines).push(line);
+  });
   return lines;
 }
 
 export function fail(): never {
   throw new Error('no');
 }
+
+/** bank records effects. `refuseOnce` fails only at its first use, as a card does whose limit is raised meanwhile. */
+export function bank() {
+  const effects: string[] = [];
+  const pay = (name: string) => effects.push(name) && name;
+  const refuseOnce = (name: string, error: unknown = new Error('declined')) => {
+    if (effects.includes(`${name} refused`)) return pay(name);
+    effects.push(`${name} refused`);
+    throw error;
+  };
+  return { effects, pay, refuseOnce };
+}
+
+class Declined extends Error {
+  readonly response = { error: this, at: new Date() };
+}
+
+/** errorMakers return thrown values of many kinds, each with the given message. None of them ends a call's retries. */
+export const errorMakers: ((message: string) => unknown)[] = [
+  (message) => new Error(message),
+  (message) => new Declined(message),
+  (message) => new TypeError(message, { cause: new Declined() }),
+  (message) => new DOMException(message, 'TimeoutError'),
+  (message) => Object.assign(new Error(message), { socket: new Map(), body: 'x'.repeat(70_000) }),
+  (message) => message,
+];
 
 export type Choose = <T>(choices: readonly T[]) => T;
 

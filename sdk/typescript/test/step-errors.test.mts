@@ -1,19 +1,27 @@
-// The copies of errors, with the real errors of axios and fetch from a server in this process.
+// The copies of errors, with the real errors of axios, fetch and Stripe's client from a server in this process.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { readFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { after, before, type TestContext, test } from 'node:test';
+import { inspect } from 'node:util';
 import axios from 'axios';
-import { AppError, CallError, RetryAfterError, step } from 'limpet';
+import { AppError, CallError, currentCall, RetryAfterError, StepError } from 'limpet';
+import Stripe from 'stripe';
 import { decodeError, encodeError } from '../dist/instances/step-errors.js';
+import type { StepStore } from '../dist/scope.js';
+import { FakeSteps } from '../dist/testing/fake-steps.js';
 import { captureWarnings, type Loose, scripted } from './scripted.mjs';
 
-const secret = 'sk_live_secret';
+const secret = 'key_of_this_test';
 const headers = { authorization: `Bearer ${secret}` };
 const server = createServer((request, response) => {
-  if (request.url === '/reset') request.socket.destroy();
+  const declined = { type: 'card_error', code: 'card_declined', decline_code: 'lost_card', message: 'no money' };
+  const error = { ...declined, payment_intent: { client_secret: secret } };
+  if (request.url === '/reset' || request.url === '/v1/refunds') request.socket.destroy();
+  else if (request.url === '/v1/charges')
+    response.writeHead(402, { 'set-cookie': secret }).end(JSON.stringify({ error }));
   else if (request.url !== '/hang') response.writeHead(402, { 'set-cookie': secret }).end('no money');
 });
 let url = '';
@@ -26,6 +34,15 @@ after(() => server.close().closeAllConnections());
 
 const post = (path: string, options = {}) => axios.post(url + path, { secret }, { headers, proxy: false, ...options });
 
+const stripe = () =>
+  new Stripe(secret, {
+    host: '127.0.0.1',
+    port: new URL(url).port,
+    protocol: 'http',
+    maxNetworkRetries: 0,
+    telemetry: false,
+  });
+
 const errorOf = (request: () => unknown): Promise<Loose> =>
   Promise.resolve()
     .then(request)
@@ -34,66 +51,82 @@ const errorOf = (request: () => unknown): Promise<Loose> =>
       (error) => error,
     );
 
-/** fallBack takes a step that fails, and loses its worker after the next step. */
-async function fallBack(t: TestContext, fn: () => unknown, atMostOnce: boolean) {
-  const warnings = captureWarnings(t);
+/** fallBack takes a step that fails, and loses its worker after the next step. It returns the copy that both attempts get. */
+async function fallBack(t: TestContext, fn: () => unknown, atMostOnce = false) {
+  const [caught, originals, stored]: [Loose[], string[], unknown[]] = [[], [], []];
+  const warnings = captureWarnings(t, originals);
+  const { storeFor } = FakeSteps.prototype;
+  t.mock.method(FakeSteps.prototype, 'storeFor', function (this: FakeSteps, ...args: Loose) {
+    const store = storeFor.apply(this, args);
+    const put: StepStore['put'] = (step) => store.put(stored[stored.push(step) - 1] as Loose);
+    return { ...store, put };
+  });
   const { cluster, run } = scripted({});
-  const [caught, firstWarnings]: [Loose[], string[]] = [[], []];
   let runs = 0;
   cluster.killWorkerAfterStep('wallet');
   await run('k', async () => {
-    await step('card', () => ++runs && fn(), { atMostOnce }).catch((error) => caught.push(error));
-    await step('wallet', () => firstWarnings.push(...warnings));
+    const call = currentCall();
+    await call.step('card', () => ++runs && fn(), { atMostOnce }).catch((error) => caught.push(error));
+    await call.step('wallet', () => {});
   });
-  return { caught, runs, firstWarnings, warnings };
+  assert.deepEqual([runs, caught.length, originals.length, warnings], [1, 2, 1, []]);
+  assert.deepEqual(caught[0], caught[1]);
+  assert.doesNotMatch(JSON.stringify([stored, originals]) + inspect(caught, { depth: 10 }), new RegExp(secret));
+  return { copy: caught[0], logged: originals[0] as string };
 }
 
-test("with atMostOnce, the first attempt names what the copy of axios's error will lack", async (t) => {
-  const { caught, runs, firstWarnings, warnings } = await fallBack(t, () => post('/'), true);
-  assert.deepEqual([runs, firstWarnings.length, warnings.length], [1, 1, 1]);
-  assert.match(
-    warnings.join(),
-    /'card'.*lack the class AxiosError, config, request, response\. Catch the error inside/,
-  );
-  const [original, copy] = caught;
-  assert.equal(original.response.status, 402);
-  assert.deepEqual(
-    [copy.name, copy.message, copy.status, copy.response],
-    ['AxiosError', original.message, 402, undefined],
-  );
-});
-
-test("an ordinary step does not store axios's error, and the first attempt says so", async (t) => {
-  const { caught, runs, firstWarnings } = await fallBack(t, () => post('/'), false);
-  assert.deepEqual([runs, caught.map(({ response }) => response.status)], [2, [402, 402]]);
-  assert.match(firstWarnings.join(), /'card', but the error isn't stored: its copy would lack the class AxiosError/);
-});
-
-test('a loop that retries an error of axios gets no warning', async (t) => {
-  const warnings = captureWarnings(t);
-  await scripted({}).run('k', async () => {
-    await step('card', () => post('/')).catch(() => step('card', () => 'paid'));
-    await step('ship', () => {});
+for (const atMostOnce of [false, true]) {
+  test(`each attempt gets the same copy of axios's error, with atMostOnce ${atMostOnce}`, async (t) => {
+    const { copy } = await fallBack(t, () => post('/'), atMostOnce);
+    assert.ok(copy instanceof StepError && axios.isAxiosError(copy));
+    assert.deepEqual([copy.name, copy.status, copy.code], ['AxiosError', 402, 'ERR_BAD_REQUEST']);
+    assert.throws(() => copy.response?.status, /AxiosError has no member response.*Catch the error inside/);
   });
-  assert.deepEqual(warnings, []);
+}
+
+test("the copy of Stripe's error has its type and its codes", async (t) => {
+  const { copy } = await fallBack(t, () => stripe().charges.create({ amount: 900 }));
+  assert.deepEqual(
+    [copy.name, copy.type, copy.message, copy.statusCode, copy.code, copy.decline_code],
+    ['StripeCardError', 'StripeCardError', 'no money', 402, 'card_declined', 'lost_card'],
+  );
+  for (const member of ['raw', 'headers', 'payment_intent']) assert.throws(() => copy[member], /has no member/);
 });
 
-test('the timeout of fetch is stored exactly', async (t) => {
-  const request = () => fetch(`${url}/hang`, { headers, signal: AbortSignal.timeout(1) });
-  const { caught, runs, warnings } = await fallBack(t, request, false);
-  assert.ok(caught[1] instanceof DOMException);
-  assert.deepEqual([runs, warnings, caught[1].name], [1, [], 'TimeoutError']);
+test('the timeout of fetch keeps its class', async (t) => {
+  const { copy } = await fallBack(t, () => fetch(`${url}/hang`, { headers, signal: AbortSignal.timeout(1) }));
+  assert.ok(copy instanceof DOMException);
+  assert.equal(copy.name, 'TimeoutError');
 });
 
-test('a broken connection of fetch has a cause whose class the copy lacks', async (t) => {
-  const { caught, warnings } = await fallBack(t, () => fetch(`${url}/reset`, { headers }), true);
-  assert.match(warnings.join(), /lack the class SocketError of cause/);
-  assert.ok(caught[1] instanceof TypeError);
-  assert.equal((caught[1].cause as Loose).code, caught[0].cause.code);
+test('a broken connection of fetch keeps its class, and the code of its cause', async (t) => {
+  const { copy } = await fallBack(t, () => fetch(`${url}/reset`, { headers }));
+  assert.ok(copy instanceof TypeError && copy.cause instanceof StepError);
+  assert.equal(copy.cause.code, 'UND_ERR_SOCKET');
+});
+
+test("only the worker's log has the stack of the original", async (t) => {
+  class Declined extends Error {}
+  const chargeCard = () => Promise.reject(new Declined('no money'));
+  const { copy, logged } = await fallBack(t, chargeCard);
+  assert.deepEqual([copy.name, copy.type, copy.cause], ['Declined', 'Declined', undefined]);
+  assert.match(logged, /'card' has thrown an error: Declined: no money\n +at chargeCard/);
+  assert.doesNotMatch(copy.stack, /chargeCard/);
+});
+
+test('an attempt logs 20 originals, and no copy that passes through an outer step', async (t) => {
+  const originals: string[] = [];
+  captureWarnings(t, originals);
+  await scripted({}).run('k', async () => {
+    for (let i = 0; i < 30; i++) {
+      const outer = currentCall().step('tool', () => currentCall().step('card', (): unknown => post('/')), { retry: true });
+      await outer.catch((error) => assert.throws(() => error.config, /has no member config/));
+    }
+  });
+  assert.deepEqual([originals.length, originals.filter((line) => line.includes("'card' in 'tool'")).length], [20, 20]);
 });
 
 for (const [name, request] of Object.entries<() => unknown>({
-  'a refusal of axios': () => post('/'),
   'a broken connection of axios': () => post('/reset'),
   'a timeout of axios': () => post('/hang', { timeout: 1 }),
   "axios's adapter for fetch": () => post('/', { adapter: 'fetch' }),
@@ -101,17 +134,24 @@ for (const [name, request] of Object.entries<() => unknown>({
     post('/').catch((error) => Promise.reject(error.response)),
   'a configuration of axios as a cause': () =>
     post('/').catch((error) => Promise.reject(new Error('no', { cause: error.config }))),
+  "a broken connection of Stripe's client": () => stripe().refunds.create({}),
+  "Stripe's error as a cause": () =>
+    stripe()
+      .charges.create({})
+      .catch((cause) => Promise.reject(new Error('no', { cause }))),
   'a thrown response of fetch': async () => Promise.reject(await fetch(url, { headers })),
   'a thrown request of fetch': () => Promise.reject(new Request(url, { headers })),
+  'plain members': () =>
+    Promise.reject(
+      Object.assign(new Error('no'), { request: { headers }, apiKey: secret, url: `${url}?key=${secret}` }),
+    ),
 })) {
-  test(`no API key is stored for ${name}`, async () => {
-    const encoded = encodeError(await errorOf(request));
-    assert.doesNotMatch(JSON.stringify(encoded), new RegExp(secret));
-    assert.notDeepEqual(encoded.lacks, []);
+  test(`no API key is stored or logged for ${name}`, async (t) => {
+    await fallBack(t, request);
   });
 }
 
-test('an exact copy has the class, the message and the members of its error', async () => {
+test('the copy of an error of JavaScript or Limpet has its class, its message and its members', async () => {
   for (const error of [
     new Error(''),
     new AppError('declined', 'no money'),
@@ -126,37 +166,37 @@ test('an exact copy has the class, the message and the members of its error', as
   ]) {
     const encoded = encodeError(error);
     const copy: Loose = decodeError(encoded);
-    assert.deepEqual([encoded.lacks, copy, copy?.cause, copy?.errors], [[], error, error?.cause, error?.errors]);
+    assert.deepEqual([copy, copy?.cause, copy?.errors], [error, error?.cause, error?.errors]);
   }
 });
 
-test('each difference between an error and its copy is named', () => {
-  const withMember = (name: PropertyKey, value: unknown, enumerable = true) =>
-    Object.defineProperty(new Error('no'), name, { value, enumerable });
-  const circle = new Error('no');
-  circle.cause = circle;
-  for (const [error, lack] of [
-    [new (class Declined extends Error {})('no'), /^the class Declined$/],
-    [new Error('x'.repeat(40_000)), /^a part of message$/],
-    [withMember('at', new Date()), /^at$/],
-    [withMember('body', 'x'.repeat(70_000)), /^body$/],
-    [withMember('response', { status: 402 }, false), /^response$/],
-    [withMember(Symbol('brand'), true), /^Symbol\(brand\)$/],
-    [new Error('no', { cause: new Map() }), /^cause$/],
-    [new AggregateError([1, withMember('at', 1n)]), /^errors\.1\.at$/],
-    [circle, /^(cause\.)+cause$/],
-    [undefined, /^the thrown value$/],
+test('a long message is cut, and reading a member that the copy lacks says so', () => {
+  const copyOf = (error: unknown): Loose => decodeError(encodeError(error));
+  assert.equal(copyOf(new Error('x'.repeat(40_000))).message.length, 32_768);
+  for (const [value, enumerable] of [
+    [new Date(), true],
+    ['x'.repeat(70_000), true],
+    [{ status: 402 }, false],
   ] as const) {
-    assert.match(encodeError(error).lacks.join(), lack);
+    const copy = copyOf(Object.defineProperty(new Error('no'), 'detail', { value, enumerable }));
+    assert.throws(() => copy.detail, /has no member detail/);
+    assert.equal(Object.assign(copy, { detail: 1 }).detail, 1);
   }
+  const response = copyOf(new Response('', { status: 402 }));
+  assert.deepEqual([response.type, response.status], ['Response', 402]);
+  assert.throws(() => response.ok, /has no member ok/);
 });
 
-for (const atMostOnce of [false, true]) {
-  test(`a method gets an error that the library can't read, with atMostOnce ${atMostOnce}`, async (t) => {
-    const error = Object.assign(new AggregateError([], 'invalid'), { errors: { card: 'expired' } });
-    const { caught, runs, firstWarnings } = await fallBack(t, () => Promise.reject(error), atMostOnce);
-    assert.equal(caught[0], error);
-    assert.equal(runs, atMostOnce ? 1 : 2);
-    assert.match(firstWarnings.join(), /lack all parts of the error/);
+const circle = new Error('no');
+circle.cause = circle;
+for (const [name, thrown] of Object.entries({
+  undefined,
+  'a bigint': 1n,
+  'an error that is its own cause': circle,
+  'an AggregateError without a list': Object.assign(new AggregateError([], 'invalid'), { errors: { card: 'expired' } }),
+  'an error whose message throws': Object.defineProperty(new Error(), 'message', { get: () => assert.fail() }),
+})) {
+  test(`a step that throws ${name} does not run again after its fallback`, async (t) => {
+    await fallBack(t, () => Promise.reject(thrown));
   });
 }

@@ -8,6 +8,8 @@
 // - each of these tokens was made for the place and the input at which the attempt has got it, and
 // - the token of each stored result and of each call is among them.
 //
+// Steps throw values of many kinds. step-retries.test.mts covers attempts that fail.
+//
 // SEEDS=1000 tries more methods, and SEED=7 tries one.
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
@@ -18,7 +20,7 @@ import { FakeCluster } from 'limpet/testing';
 import PQueue from 'p-queue';
 import { type StepStore, stepStatuses } from '../dist/scope.js';
 import { FakeSteps } from '../dist/testing/fake-steps.js';
-import { captureWarnings, type Loose } from './scripted.mjs';
+import { captureWarnings, errorMakers, type Loose } from './scripted.mjs';
 
 const { SEED, SEEDS = '60' } = process.env;
 const seeds = SEED ? [Number(SEED)] : [...Array(Number(SEEDS)).keys()];
@@ -29,6 +31,7 @@ interface StepNode {
   label: string;
   canFail: boolean;
   atMostOnce: boolean;
+  isRetried?: boolean;
   makesCall: boolean;
   /** Whether the queue runs the whole step, or the call in its function. */
   queued: 'step' | 'call' | undefined;
@@ -105,7 +108,7 @@ function generate(seed: number): Node {
   // A retry can take another inner path, so no input of these inner steps depends on an earlier result.
   const retried = () => {
     const [body, fallback] = [true, true].map((canFail) => racer(canFail, { inner: undefined })) as [Node, Node];
-    return step(true, { ...ordinary, inner: nests ? { kind: 'try', body, fallback } : undefined });
+    return step(true, { ...ordinary, isRetried: true, inner: nests ? { kind: 'try', body, fallback } : undefined });
   };
   const node = (depth: number, canFail: boolean): Node => {
     const makers: (() => Node)[] = [
@@ -269,9 +272,11 @@ class World {
         await this.#takeTime();
         return { text: token + booked + innerTrace.join(), fails };
       };
+      const options = atMostOnce ? { atMostOnce } : { retry: node.isRetried };
+      const errorOf = (text: string) => errorMakers[this.#random(errorMakers.length)]?.(text);
       const fn = async ({ id }: { id: string }) => {
         const { text, fails } = await work(id);
-        if (fails) throw new Error(text);
+        if (fails) throw errorOf(text);
         return text;
       };
       const world = this;
@@ -280,22 +285,22 @@ class World {
         const { text, fails } = await work(id);
         yield text;
         if (!signal.aborted) world.#countWrite();
-        if (fails) throw new Error(text);
+        if (fails) throw errorOf(text);
       }
       const loop = async () => {
         const items: string[] = [];
         try {
-          for await (const item of call.yieldingStep(label, generator, { atMostOnce })) {
+          for await (const item of call.yieldingStep(label, generator, options)) {
             if (items.push(item) === 1 && inLoop) await takeStep(inLoop, place).catch(() => {});
           }
         } catch (error) {
-          const want = error instanceof StepInterrupted ? '' : `first,${(error as Error).message}`;
+          const want = error instanceof StepInterrupted ? '' : `first,${(error as Error).message ?? error}`;
           if (!signal.aborted && items.join() !== want) this.faults.push(`wrong items before an error: ${items}`);
           throw error;
         }
         return items.join();
       };
-      const take = node.yields ? loop : () => call.step(label, fn, { atMostOnce });
+      const take = node.yields ? loop : () => call.step(label, fn, options);
       return record(place, queued === 'step' ? this.#queue.add(take) : take());
     };
     const evaluate = async (node: Node, input: string): Promise<string> => {
@@ -350,7 +355,7 @@ test('a kill after any stored step, call or item repeats nothing, and changes no
   const { storeFor } = FakeSteps.prototype;
   let world: World;
   FakeSteps.prototype.storeFor = function (...args: Loose) {
-    return world.watch(storeFor.apply(this, args));
+    return world.watch(storeFor.apply(this, args) as StepStore);
   };
   t.after(() => Object.assign(FakeSteps.prototype, { storeFor }));
   let kills = 0;

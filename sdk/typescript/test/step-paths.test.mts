@@ -4,23 +4,11 @@ import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
-import { AppError, step, stepId } from 'limpet';
-import { captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
+import { AppError, currentCall } from 'limpet';
+import { bank, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
 
-const atMostOnce = true;
-
-/** bank records effects. `refuseOnce` fails only at its first use, as a card does whose limit is raised meanwhile. */
-function bank() {
-  const effects: string[] = [];
-  const pay = (name: string) => effects.push(name) && name;
-  const refuseOnce = (name: string, error: unknown = new Error('declined')) => {
-    if (effects.includes(`${name} refused`)) return pay(name);
-    effects.push(`${name} refused`);
-    throw error;
-  };
-  return { effects, pay, refuseOnce };
-}
+const [atMostOnce, retry] = [true, true];
 
 test('after a lost worker, a method takes its fallback again', async () => {
   const { cluster, run } = scripted({});
@@ -28,10 +16,12 @@ test('after a lost worker, a method takes its fallback again', async () => {
   const errors: unknown[] = [];
   cluster.killWorkerAfterStep('wallet');
   const paid = await run('k', () =>
-    step('card', () => refuseOnce('card', new AppError('declined', 'no money'))).catch((error) => {
-      errors.push(error);
-      return step('wallet', () => pay('wallet'));
-    }),
+    currentCall()
+      .step('card', () => refuseOnce('card', new AppError('declined', 'no money')))
+      .catch((error) => {
+        errors.push(error);
+        return currentCall().step('wallet', () => pay('wallet'));
+      }),
   );
   assert.deepEqual([paid, effects], ['wallet', ['card refused', 'wallet']]);
   assert.deepEqual(errors[1], errors[0]);
@@ -44,13 +34,15 @@ test('the fallback can be a call of another key, and the calls keep their order'
   let attempts = 0;
   await run('k', async () => {
     const other = carts.key('other');
-    await step('card', () => refuseOnce('card')).catch(() => Promise.all([other.run(wallet), other.run(mail)]));
+    await currentCall()
+      .step('card', () => refuseOnce('card'))
+      .catch(() => Promise.all([other.run(wallet), other.run(mail)]));
     if (++attempts === 1) cluster.killWorker();
   });
   assert.deepEqual(effects, ['card refused', 'wallet', 'mail']);
 });
 
-test('a failed call is found again after a lost worker, and starts anew after a failed attempt', async () => {
+test('a call that has failed before a fallback keeps its failure after a lost worker, and after a failed attempt', async () => {
   for (const isKilled of [true, false]) {
     const { cluster, carts, register } = scripted({});
     const { effects, pay, refuseOnce } = bank();
@@ -64,30 +56,28 @@ test('a failed call is found again after a lost worker, and starts anew after a 
       if (++attempts === 1) isKilled ? cluster.killWorker() : fail();
     });
     await carts.key('k').retried(action);
-    assert.deepEqual(effects, ['card refused', 'wallet', ...(isKilled ? [] : ['card'])]);
+    assert.deepEqual(effects, ['card refused', 'wallet']);
   }
-});
-
-test('a retry of a failed method runs the function of a failed step again', async () => {
-  const { carts, register } = scripted({});
-  const { effects, pay, refuseOnce } = bank();
-  const action = register(() => step('card', () => refuseOnce('card')).finally(() => step('log', () => pay('log'))));
-  assert.equal(await carts.key('k').retried(action), 'card');
-  assert.deepEqual(effects, ['card refused', 'log', 'card']);
 });
 
 test('a loop of pay, refresh and pay keeps its ID, and finds the calls of its second execution', async () => {
   const { cluster, carts, register, run, read } = scripted({ count: 0 });
   const add = register((self) => ++self.state.count);
   const ids: string[] = [];
-  const pay = async () => {
-    ids.push(stepId());
+  const pay = async ({ id }: { id: string }) => {
+    ids.push(id);
     const count = await carts.key('bank').run(add);
     return count === 1 ? fail() : count;
   };
   cluster.killWorkerAfterStep('pay', { stored: false });
   const paid = await run('k', () =>
-    step('pay', pay).catch(() => step('refresh', () => {}).then(() => step('pay', pay))),
+    currentCall()
+      .step('pay', pay)
+      .catch(() =>
+        currentCall()
+          .step('refresh', () => {})
+          .then(() => currentCall().step('pay', pay, { retry })),
+      ),
   );
   assert.deepEqual([paid, await read('bank'), ids.length, new Set(ids).size], [2, { count: 2 }, 3, 1]);
 });
@@ -99,18 +89,24 @@ test('a step that has let the error of a call through is stored, whatever error 
   let runs = 0;
   cluster.killWorkerAfterStep('wallet');
   await run('k', () =>
-    step('card', () => ++runs && carts.key('card').run(refuse)).catch(() => step('wallet', () => 1)),
+    currentCall()
+      .step('card', () => ++runs && carts.key('card').run(refuse))
+      .catch(() => currentCall().step('wallet', () => 1)),
   );
   assert.deepEqual([runs, warnings], [1, []]);
 });
 
-test('a method that goes on after more errors than a call can store gets a warning', async (t) => {
-  const warnings = captureWarnings(t);
-  await scripted({}).run('k', async () => {
-    for (let i = 0; i < 1002; i++) await step(`try ${i}`, fail).catch(() => {});
+test('a method that goes on after more errors than a call can store fails, even if it catches that', async (t) => {
+  captureWarnings(t);
+  let runs = 0;
+  const trying = scripted({}).run('k', async () => {
+    for (let i = 0; i < 1010; i++)
+      await currentCall()
+        .step(`try ${i}`, () => ++runs && fail())
+        .catch(() => {});
   });
-  assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /'try 1000'.*1000 errors/);
+  await assert.rejects(trying, { code: 'limpet.state_limit', reason: /'try 1000'.*1000 errors/ });
+  assert.equal(runs, 1001);
 });
 
 test('a race has the same winner in the next attempt, whatever the lengths of its promise chains', async () => {
@@ -120,16 +116,16 @@ test('a race has the same winner in the next attempt, whatever the lengths of it
   const winners: string[] = [];
   cluster.killWorkerAfterStep('book');
   await run('k', async () => {
-    const slow = step('slow', () => tick('slow'));
+    const slow = currentCall().step('slow', () => tick('slow'));
     const quick = delay(null, 5).then(() =>
       delay(
-        step('quick', () => 'quick'),
+        currentCall().step('quick', () => 'quick'),
         20,
       ),
     );
     winners.push(await Promise.race([slow, quick]));
     await slow;
-    await step('book', () => {});
+    await currentCall().step('book', () => {});
   });
   assert.deepEqual(winners, ['quick', 'quick']);
 });
@@ -139,10 +135,10 @@ test('an error that has won a race wins it again', async () => {
   const winners: string[] = [];
   cluster.killWorkerAfterStep('book');
   await run('k', async () => {
-    const slow = step('slow', () => tick('slow'));
-    winners.push(await Promise.race([slow, step('quick', fail)]).catch(() => 'error'));
+    const slow = currentCall().step('slow', () => tick('slow'));
+    winners.push(await Promise.race([slow, currentCall().step('quick', fail)]).catch(() => 'error'));
     await slow;
-    await step('book', () => {});
+    await currentCall().step('book', () => {});
   });
   assert.deepEqual(winners, ['error', 'error']);
 });
@@ -152,11 +148,11 @@ test('two branches that use one name after their own steps get their own results
   cluster.killWorkerAfterStep('end');
   const summaries = await run('k', async () => {
     const branch = async (id: string, fetch: () => unknown) => {
-      await step(`fetch ${id}`, fetch);
-      return step('summarize', () => id);
+      await currentCall().step(`fetch ${id}`, fetch);
+      return currentCall().step('summarize', () => id);
     };
     const both = await Promise.all([branch('a', settle), branch('b', () => {})]);
-    await step('end', () => {});
+    await currentCall().step('end', () => {});
     return both;
   });
   assert.deepEqual(summaries, ['a', 'b']);
@@ -164,7 +160,7 @@ test('two branches that use one name after their own steps get their own results
 
 test('parallel steps that have failed together can be retried at once', async () => {
   const { effects, refuseOnce } = bank();
-  const both = () => Promise.all(['a', 'b'].map((name) => step(name, () => refuseOnce(name))));
+  const both = () => Promise.all(['a', 'b'].map((name) => currentCall().step(name, () => refuseOnce(name), { retry })));
   assert.deepEqual(await scripted({}).run('k', () => both().catch(both)), ['a', 'b']);
   assert.equal(effects.length, 4);
 });
@@ -173,14 +169,17 @@ test('steps run while a test has mocked all timers', async (t) => {
   t.mock.timers.enable();
   const { cluster, run } = scripted({});
   cluster.killWorkerAfterStep('b');
-  assert.deepEqual(await run('k', () => Promise.all([step('a', () => 1), step('b', () => 2)])), [1, 2]);
+  assert.deepEqual(
+    await run('k', () => Promise.all([currentCall().step('a', () => 1), currentCall().step('b', () => 2)])),
+    [1, 2],
+  );
 });
 
 test('a method that returns before the stored loser of a race gets no warning', async (t) => {
   const warnings = captureWarnings(t);
   const { cluster, run } = scripted({});
   cluster.killWorkerAfterStep('b');
-  await run('k', () => Promise.race([step('a', () => 1), step('b', () => 2)]));
+  await run('k', () => Promise.race([currentCall().step('a', () => 1), currentCall().step('b', () => 2)]));
   assert.deepEqual(warnings, []);
 });
 
@@ -188,7 +187,13 @@ test('a mail that runs beside a failing step is sent once', async () => {
   const { carts, register } = scripted({});
   const { effects, pay, refuseOnce } = bank();
   const mail = () => settle().then(() => pay('mail'));
-  await carts.key('k').retried(register(() => Promise.all([step('mail', mail), step('crm', () => refuseOnce('crm'))])));
+  await carts
+    .key('k')
+    .retried(
+      register(() =>
+        Promise.all([currentCall().step('mail', mail), currentCall().step('crm', () => refuseOnce('crm'))]),
+      ),
+    );
   assert.deepEqual(effects, ['crm refused', 'mail', 'crm']);
 });
 
@@ -200,7 +205,7 @@ for (const [cause, code, fn] of [
   test(`a timer runs a function once whose result cannot be stored because of ${cause}`, async () => {
     const { cluster, carts, register, run } = scripted({ count: 0 });
     let posts = 0;
-    const notify = register((self) => step('notify', () => ++posts && fn(self)));
+    const notify = register((self) => currentCall().step('notify', (): unknown => ++posts && fn(self)));
     await run("k'$x", (self) => self.timer('t').run(notify));
     for (const [duration, tries] of [
       ['0s', 1],
@@ -221,25 +226,23 @@ test('a result that exceeds the limit of its call is not computed again', async 
   let runs = 0;
   cluster.killWorkerAfterStep('end');
   await run('k', async () => {
-    const take = () => step('large', () => ++runs && 'x'.repeat(1_000_000));
+    const take = () => currentCall().step('large', () => ++runs && 'x'.repeat(1_000_000));
     for (let i = 0; i < 16; i++) await take();
     await assert.rejects(take(), { code: 'limpet.state_limit' });
-    await step('end', () => {});
+    await currentCall().step('end', () => {});
   });
   assert.equal(runs, 17);
 });
 
-test('after a result that cannot be stored, the next use of the name runs with the same ID, except with atMostOnce', async () => {
+test('after a result that cannot be stored, a retry runs with the same ID', async () => {
   await scripted({}).run('k', async () => {
     let id = '';
-    const unstorable = () => {
-      id = stepId();
+    const unstorable = (step: { id: string }): unknown => {
+      id = step.id;
       return new Date();
     };
-    await assert.rejects(step('s', unstorable), { name: 'StateError' });
-    assert.equal(await step('s', stepId), id);
-    await assert.rejects(step('once', unstorable, { atMostOnce }), { name: 'StateError' });
-    for (let i = 0; i < 2; i++) await assert.rejects(step('once', fail, { atMostOnce }), { name: 'StepInterrupted' });
+    await assert.rejects(currentCall().step('s', unstorable), { name: 'StateError' });
+    assert.equal(await currentCall().step('s', (step) => step.id, { retry }), id);
   });
 });
 
@@ -255,7 +258,9 @@ for (const [ending, body] of Object.entries<(paying: Promise<unknown>, signal: A
       const { effects, pay } = bank();
       const answer = new Gate();
       const charge = () => answer.opened.then(() => pay('receipt'));
-      const calling = carts.key('k').retried(register((self) => body(step('pay', charge, options), self.signal)));
+      const calling = carts
+        .key('k')
+        .retried(register((self) => body(currentCall().step('pay', charge, options), self.signal)));
       await settle();
       t.mock.timers.tick(60_000);
       await settle();
@@ -269,7 +274,7 @@ test("the receipt of a timer's cancelled call is kept for the next try", async (
   const { cluster, carts, register, run } = scripted({});
   const { effects, pay } = bank();
   const charge = register((self) =>
-    step('pay', async () => {
+    currentCall().step('pay', async () => {
       await (await carts.key('k').run.attach(self.runId)).cancel();
       return pay('receipt');
     }),
@@ -288,7 +293,11 @@ test('a killed worker stores no late result, and calls no other key', async () =
     if (++runs === 1) cluster.killWorker();
     return runs;
   };
-  const paid = await run('k', () => step('pay', charge).catch(() => carts.key('other').run(refund)));
+  const paid = await run('k', () =>
+    currentCall()
+      .step('pay', charge)
+      .catch(() => carts.key('other').run(refund)),
+  );
   await cluster.stop();
   assert.deepEqual([paid, effects], [2, []]);
 });
@@ -298,8 +307,14 @@ test('a step in finally that a cancellation skips is named in one warning', asyn
   const { cluster, carts, register } = scripted({});
   const action = register(async (self) => {
     await once(self.signal, 'abort');
-    for (let i = 0; i < 2; i++) await step('release', fail).catch(() => {});
-    for (let i = 0; i < 100; i++) await step(`release ${i}`, fail).catch(() => {});
+    for (let i = 0; i < 2; i++)
+      await currentCall()
+        .step('release', fail)
+        .catch(() => {});
+    for (let i = 0; i < 100; i++)
+      await currentCall()
+        .step(`release ${i}`, fail)
+        .catch(() => {});
   });
   const call = await carts.key('k').run.start(action);
   await settle();
@@ -311,11 +326,11 @@ test('a step in finally that a cancellation skips is named in one warning', asyn
 
 test('a completed call names a stored step that it has not used, also if it has taken no step', async (t) => {
   const warnings = captureWarnings(t);
-  for (const later of [() => step('charge', () => 1), () => 1]) {
+  for (const later of [() => currentCall().step('charge', () => 1), () => 1]) {
     const { cluster, run } = scripted({});
     let attempts = 0;
     cluster.killWorkerAfterStep('pay');
-    await run('k', () => (++attempts === 1 ? step('pay', () => 1) : later()));
+    await run('k', () => (++attempts === 1 ? currentCall().step('pay', () => 1) : later()));
     assert.match(warnings.splice(0).join(), /without using stored steps of an earlier attempt: 'pay'\./);
   }
 });
@@ -327,7 +342,7 @@ test('all tries of a timer find the unfinished call of its step', async () => {
   const charge = register(() => pay('charge') && answer.opened);
   let tries = 0;
   const renew = register(() =>
-    step('charge', async () => {
+    currentCall().step('charge', async () => {
       const call = await carts.key('wallet').run.start(charge);
       if (++tries < 3) fail();
       answer.open();
@@ -339,7 +354,7 @@ test('all tries of a timer find the unfinished call of its step', async () => {
   assert.deepEqual([tries, effects], [3, ['charge']]);
 });
 
-test("a timer's next try repeats the failed and shared calls of its step, and the calls outside of steps", async () => {
+test("a timer's next try continues its failed call, and repeats only its calls of shared methods", async () => {
   const { cluster, carts, register, run } = scripted({});
   const { effects, pay, refuseOnce } = bank();
   const other = carts.key('other');
@@ -347,7 +362,7 @@ test("a timer's next try repeats the failed and shared calls of its step, and th
   const card = register(() => refuseOnce('card'));
   const renew = register(async () => {
     await other.run(outside as number);
-    await step('s', async () => [
+    await currentCall().step('s', async () => [
       await other.peek(read as number),
       await other.run(inside as number),
       await other.run(card),
@@ -355,38 +370,38 @@ test("a timer's next try repeats the failed and shared calls of its step, and th
   });
   await run('k', (self) => self.timer('t').run(renew));
   await cluster.advance('1m');
-  assert.deepEqual(effects, ['outside', 'read', 'inside', 'card refused', 'outside', 'read', 'card']);
+  assert.deepEqual(effects, ['outside', 'read', 'inside', 'card refused', 'read', 'card']);
 });
 
-test('a retry does not start a failed call again if a completed call below it has run at most once', async () => {
-  for (const [method, options, payments] of [
-    ['run', { atMostOnce }, 1],
-    ['once', {}, 1],
-    ['run', {}, 2],
+test('a retry of a failed call repeats no completed call below it', async () => {
+  for (const [method, options] of [
+    ['run', { atMostOnce }],
+    ['once', {}],
+    ['run', {}],
   ] as const) {
     const { carts, register } = scripted({});
     const { effects, pay } = bank();
-    const wallet = register(() => step('pay', () => pay('wallet'), options));
+    const wallet = register(() => currentCall().step('pay', () => pay('wallet'), options));
     const forward = register(() => carts.key('wallet')[method](wallet));
     const refund = register(() => carts.key('forward').run(forward).then(fail));
     await assert.rejects(carts.key('order').retried(register(() => carts.key('refund').run(refund))));
-    assert.equal(effects.length, payments);
+    assert.equal(effects.length, 1);
   }
 });
 
 test('a step hands over its error under fake timers that were enabled before the library was loaded', () => {
   const program = `
     require('node:test').mock.timers.enable();
-    const { App, Stored, step } = require('limpet');
+    const { App, currentCall, Stored } = require('limpet');
     class Order extends Stored {
       pay() {
-        return step('card', () => Promise.reject(new Error('declined'))).catch(({ message }) => message);
+        return currentCall().step('card', () => Promise.reject(new Error('declined'))).catch(({ message }) => message);
       }
     }
     const app = new App();
     const orders = app.stateful(Order, { state: {} });
     new (require('limpet/testing').FakeCluster)(app);
     orders.key('k').pay().then(console.log);`;
-  const options = { cwd: new URL('..', import.meta.url), encoding: 'utf8' } as const;
+  const options = { cwd: new URL('..', import.meta.url), encoding: 'utf8', stdio: 'pipe' } as const;
   assert.equal(execFileSync(process.execPath, ['--no-warnings', '-e', program], options), 'declined\n');
 });

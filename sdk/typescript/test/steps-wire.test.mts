@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
-import { AppError, NonRetryableError, step, stepId, yieldingStep } from 'limpet';
+import { AppError, currentCall, NonRetryableError, StepError } from 'limpet';
 import { ClusterStepStore } from '../dist/cluster/step-store.js';
 import { keyOf } from '../dist/instances/earlier-steps.js';
-import { noteReturn, reportUnusedSteps, stepsOf } from '../dist/instances/steps.js';
+import { finishSteps, reportUnusedSteps, stepsOf } from '../dist/instances/steps.js';
 import { Scope, stepStatuses } from '../dist/scope.js';
 import { RpcError } from '../dist/wire/connection.js';
 import { decode } from '../dist/wire/protobuf.js';
@@ -64,10 +64,18 @@ function setUp(...answers: object[]) {
     stream: async (text: string, isJson?: boolean) => void chunks.push(isJson ? JSON.parse(text) : text),
     steps: new ClusterStepStore(nodes, {} as Loose, signal, () => controller.abort(), { workerId: 'w', callId: 'c' }),
   };
-  const scope = new Scope({} as Loose, { warn: (line) => warnings.push(line) }, 'k', task, false);
-  const take = (name: string, fn: () => unknown, atMostOnce = false) => scope.run(() => step(name, fn, { atMostOnce }));
-  const complete = () => {
-    noteReturn(scope, task);
+  const scope = new Scope(
+    {} as Loose,
+    { warn: (line) => line.includes('has thrown an error') || warnings.push(line) },
+    'k',
+    task,
+    false,
+  );
+  const call = scope.run(currentCall);
+  const take = (name: string, fn: (step: { id: string }) => unknown, atMostOnce = false) =>
+    call.step(name, fn, { atMostOnce, retry: !atMostOnce });
+  const complete = async () => {
+    await finishSteps(scope, task);
     scope.end();
     return reportUnusedSteps(task);
   };
@@ -119,7 +127,10 @@ test('an attempt that is over runs no function, and its loop lets other work run
 
 test('a loop that retries an outer step stores neither its errors nor the last inner ones', async () => {
   const { requests, take } = setUp();
-  const tool = () => step('look', () => 1).then(() => step('pay', fail));
+  const tool = () =>
+    currentCall()
+      .step('look', () => 1)
+      .then(() => currentCall().step('pay', fail));
   for (let i = 0; i < 3; i++) await assert.rejects(take('tool', tool));
   await take('next', () => 1);
   assert.deepEqual(requests, ['load 0', 'put 1:tool\0look', ...Array(3).fill('raised tool'), 'put next']);
@@ -137,14 +148,18 @@ test('a step keeps the text that fits into max-message beside its value', async 
   const { puts, take } = setUp({
     steps: [stored('1:s\0talk', done, '1', { streamed: `["a","${'b'.repeat(5000)}"]` })],
   });
-  await take('s', () => step('talk', fail).then(() => 'x'.repeat(5000)));
+  await take('s', () =>
+    currentCall()
+      .step('talk', fail)
+      .then(() => 'x'.repeat(5000)),
+  );
   assert.equal(puts[0].streamed, '["a",null]');
 });
 
 test('yielded items do not count if an earlier attempt has stored others meanwhile', async () => {
   const { scope } = setUp({}, { earlier: stored('s', done, '[1]') });
   const loop = async () => {
-    for await (const _ of yieldingStep('s', () => [2]));
+    for await (const _ of currentCall().yieldingStep('s', () => [2]));
   };
   await assert.rejects(scope.run(loop), /another outcome/);
 });
@@ -182,7 +197,7 @@ test('the steps of other libraries can be read', async () => {
   await assert.rejects(take('empty', fail), new Error('for people'));
   await assert.rejects(take('large', fail), { code: 'limpet.bad_state', message: /result\.id/ });
   assert.deepEqual([await take('talk', fail), chunks], [null, ['a', { b: [1, 2] }]]);
-  assert.equal(await take('pay', stepId), 'ab778fe9-a918-520e-b1e3-fc5e1322c5c5');
+  assert.equal(await take('pay', ({ id }) => id), 'ab778fe9-a918-520e-b1e3-fc5e1322c5c5');
 });
 
 test('a loop that retries one step stores no error', async () => {
@@ -208,14 +223,33 @@ test('parallel fallbacks wait until the errors are stored, with numbers after th
   );
 });
 
-test('the method goes on with one warning if a node refuses to store its error', async () => {
-  const { take, warnings } = setUp({}, new RpcError('INVALID_ARGUMENT', 'too many errors'));
-  for (let i = 0; i < 2; i++) {
-    await assert.rejects(take('card', fail), /no/);
-    assert.equal(await take('wallet', () => 1), 1);
-  }
-  assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /too many errors/);
+test('no fallback begins if a node refuses to store the error before it', async () => {
+  const { requests, take, complete } = setUp({}, new RpcError('INVALID_ARGUMENT', 'too many errors'));
+  const refusal = { code: 'limpet.state_limit', message: /too many errors/ };
+  await assert.rejects(take('card', fail), /no/);
+  for (const name of ['wallet', 'mail'])
+    await assert.rejects(
+      take(name, () => requests.push('run')),
+      refusal,
+    );
+  await assert.rejects(complete(), refusal);
+  assert.deepEqual(requests, ['load 0', 'raised card']);
+});
+
+test('the error of an unknown class that release 0.4.0 has stored becomes a StepError', async () => {
+  const typescript = {
+    base: 'Error',
+    type: 'AxiosError',
+    name: 'AxiosError',
+    message: 'no',
+    members: { status: '402' },
+  };
+  const { take } = setUp({
+    steps: [stored('card', failed, JSON.stringify({ message: 'no', final: false, typescript }))],
+  });
+  const error: Loose = await take('card', fail, true).catch((thrown) => thrown);
+  assert.ok(error instanceof StepError);
+  assert.deepEqual([error.name, error.message, error.status], ['AxiosError', 'no', 402]);
 });
 
 test('a write that overtakes an earlier one does not change the winner of a race', async () => {

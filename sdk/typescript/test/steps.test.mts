@@ -3,7 +3,8 @@ import assert from 'node:assert/strict';
 import { AsyncResource } from 'node:async_hooks';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
-import { AppError, CallError, RetryAfterError, StateError, StepInterrupted, step, stepId } from 'limpet';
+import { inspect } from 'node:util';
+import { AppError, CallError, currentCall, RetryAfterError, StateError, StepInterrupted } from 'limpet';
 import { stackOf } from '../dist/base/stack.js';
 import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, settle, textsOf } from './support.mjs';
@@ -17,8 +18,8 @@ test('each attempt gets an equal copy of the result', async () => {
   let runs = 0;
   cluster.killWorkerAfterStep('nothing');
   await run('k', async () => {
-    results.push(await step('value', () => ++runs && original));
-    assert.equal(await step('nothing', () => void runs++), null);
+    results.push(await currentCall().step('value', () => ++runs && original));
+    assert.equal(await currentCall().step('nothing', () => void runs++), null);
   });
   const { absent: _, ...expected } = original;
   assert.deepEqual(results, [expected, expected]);
@@ -28,7 +29,7 @@ test('each attempt gets an equal copy of the result', async () => {
 test('a result that stored state would refuse fails at once, with its path', async () => {
   const { run } = scripted({});
   for (const at of [new Date(), new Map(), Number.NaN, 1n, () => {}, [undefined], '\ud800']) {
-    const storing = run('k', () => step('s', () => ({ response: { at } })));
+    const storing = run('k', () => currentCall().step('s', (): unknown => ({ response: { at } })));
     await assert.rejects(storing, { code: 'limpet.bad_state', reason: /result\.response\.at/ });
   }
 });
@@ -42,7 +43,7 @@ test('bad arguments run no function', async () => {
     ['s', fail, { retries: 1 }],
   ];
   await run('k', async () => {
-    for (const args of cases) await assert.rejects((step as Loose)(...args), TypeError);
+    for (const args of cases) await assert.rejects((currentCall() as Loose).step(...args), TypeError);
   });
   assert.throws(() => cluster.killWorkerAfterStep('s', { count: 0 }), TypeError);
   assert.throws(() => cluster.killWorkerAfterStep(undefined, { count: 2 }), TypeError);
@@ -52,7 +53,7 @@ test('a payment that is still loading does not begin after its method has failed
   const { run } = scripted({});
   const effects: string[] = [];
   const failing = run('k', () => {
-    void step('pay', () => effects.push('pay'), { atMostOnce: true });
+    void currentCall().step('pay', () => effects.push('pay'), { atMostOnce: true });
     throw new Error('no mail');
   });
   await assert.rejects(failing, /no mail/);
@@ -65,11 +66,13 @@ async function rebuilt(thrown: unknown): Promise<Loose> {
   const caught: unknown[] = [];
   cluster.killWorkerAfterStep('end');
   await run('k', async () => {
-    await step('s', () => Promise.reject(thrown), { atMostOnce }).catch((error) => caught.push(error));
-    await step('end', () => {});
+    await currentCall()
+      .step('s', () => Promise.reject(thrown), { atMostOnce })
+      .catch((error) => caught.push(error));
+    await currentCall().step('end', () => {});
   });
   assert.equal(caught.length, 2);
-  assert.equal(caught[0], thrown);
+  assert.equal(inspect({ ...Object(caught[0]) }), inspect({ ...Object(caught[1]) }));
   return caught[1];
 }
 
@@ -108,7 +111,7 @@ test('an error of an unknown class keeps its base, and loses only the members th
 
 test('the stack of a stored error says that it is stored', async () => {
   const error = await rebuilt(new RangeError('far'));
-  const note = "stored error of the step 's' from an earlier attempt; its function didn't run again";
+  const note = "stored error of the step 's'; its function didn't run again";
   for (const stack of [error.stack, stackOf(error)]) assert.equal(stack.split(note).length, 2, stack);
 });
 
@@ -116,7 +119,7 @@ test('a step that has lost its outcome names itself', async () => {
   const { cluster, run } = scripted({});
   const ids: string[] = [];
   cluster.killWorkerAfterStep(undefined, { stored: false });
-  const paying = run('k', () => step('pay', () => ids.push(stepId()), { atMostOnce }));
+  const paying = run('k', () => currentCall().step('pay', ({ id }) => ids.push(id), { atMostOnce }));
   const error = await paying.catch((failure) => failure);
   assert.equal(error.code, 'limpet.step_interrupted');
   assert.deepEqual([error.cause.stepName, [error.cause.stepId]], ['pay', ids]);
@@ -125,7 +128,9 @@ test('a step that has lost its outcome names itself', async () => {
 test('a character that two chunks share is streamed again', async () => {
   const { cluster, carts, register } = scripted({});
   cluster.killWorkerAfterStep();
-  const action = register((self) => step('s', () => ['a\ud83d', '\ude00', '",]'].forEach(self.stream, self)));
+  const action = register((self) =>
+    currentCall().step('s', () => ['a\ud83d', '\ude00', '",]'].forEach(self.stream, self)),
+  );
   const texts = ['a', '😀', '",]'];
   assert.deepEqual(await textsOf(await carts.key('k').run.start(action)), [...texts, '<restart>', ...texts]);
 });
@@ -133,16 +138,17 @@ test('a character that two chunks share is streamed again', async () => {
 test('a change of the state in a step is found', async () => {
   const { run, read } = scripted({ lines: [] });
   const later = (change: () => unknown) => () => tick().then(change);
-  const beside = (fn: () => unknown) => Promise.all([step('other', () => tick()), step('s', fn)]);
+  const beside = (fn: () => unknown) =>
+    Promise.all([currentCall().step('other', () => tick()), currentCall().step('s', fn)]);
   const actions: ((self: Loose, lines: string[]) => unknown)[] = [
-    (self) => step('s', () => self.state.lines.push('a')),
+    (self) => currentCall().step('s', () => self.state.lines.push('a')),
     (self) => beside(later(() => self.state.lines.push('a'))),
     (self) =>
-      step(
+      currentCall().step(
         's',
         later(() => self.state.lines.push('a')),
       ),
-    (_, lines) => step('s', () => lines.push('a')),
+    (_, lines) => currentCall().step('s', () => lines.push('a')),
     (_, lines) => beside(() => lines.push('a')),
   ];
   for (const action of actions) {
@@ -155,16 +161,16 @@ test('a change of the state in a step is found', async () => {
 test('a method can change the state while its steps run', async () => {
   const { run, read } = scripted({ lines: [] });
   await run('k', async (self) => {
-    const slow = step('slow', () => tick(self.state.lines.length));
+    const slow = currentCall().step('slow', () => tick(self.state.lines.length));
     await null;
     self.state.lines.push('beside');
     await slow;
     const { lines } = self.state;
     const branch = async (name: string, count: number) => {
-      for (let i = 0; i < count; i++) lines.push(await step(name, () => tick(name)));
+      for (let i = 0; i < count; i++) lines.push(await currentCall().step(name, () => tick(name)));
     };
     await Promise.all([branch('a', 1), branch('b', 2)]);
-    assert.equal(await step('read', () => self.cursor && self.state.lines.length), 4);
+    assert.equal(await currentCall().step('read', () => self.cursor && self.state.lines.length), 4);
   });
   assert.deepEqual((await read('k')).lines, ['beside', 'a', 'b', 'b']);
 });
@@ -178,9 +184,9 @@ test('a step that nobody awaits stores nothing after its attempt, and leaves no 
     if (++attempts === 2) {
       gate.open();
       await tick();
-      return step('s', () => 'second');
+      return currentCall().step('s', () => 'second');
     }
-    void step('s', () => {
+    void currentCall().step('s', () => {
       began.open();
       return gate.opened.then(() => 'first');
     });
@@ -198,7 +204,7 @@ test('a step that runs again finds its calls, also after a call with an idempote
   const add = register((self) => ++self.state.count);
   cluster.killWorkerAfterStep('s', { stored: false });
   await run('k', async () => {
-    await step('s', async () => {
+    await currentCall().step('s', async () => {
       await carts.key('other', { idempotencyKey: 'a' }).run(add);
       await carts.key('other').run(add);
     });
@@ -207,16 +213,21 @@ test('a step that runs again finds its calls, also after a call with an idempote
   assert.deepEqual(await read('other'), { count: 3 });
 });
 
-test('a retry does not start a failed call again that has begun a step with atMostOnce, itself or in a child', async () => {
-  for (const [options, depth, expected] of [
-    [{ atMostOnce }, 1, 1],
-    [{ atMostOnce }, 2, 1],
-    [{}, 1, 2],
+test('a retry continues a failed call without its stored step, also two keys deep', async () => {
+  for (const [options, depth] of [
+    [{ atMostOnce }, 1],
+    [{ atMostOnce }, 2],
+    [{}, 1],
+    [{}, 2],
   ] as const) {
     const { carts, register } = scripted({});
     const failedRuns = new Set<unknown>();
     let [payments, attempts] = [0, 0];
-    const pay = register(() => step('pay', () => ++payments, options).then(fail));
+    const pay = register(() =>
+      currentCall()
+        .step('pay', () => ++payments, options)
+        .then(fail),
+    );
     const forward = register(() => carts.key('payer').run(pay));
     const action = register(async () => {
       await carts
@@ -226,7 +237,7 @@ test('a retry does not start a failed call again that has begun a step with atMo
       if (++attempts === 1) fail();
     });
     await carts.key('k').retried(action);
-    assert.deepEqual([payments, failedRuns.size], [expected, expected]);
+    assert.deepEqual([payments, failedRuns.size], [1, 2]);
   }
 });
 
@@ -242,7 +253,7 @@ test('a branch without a step can change the state through a reference that is o
       self.state.lines.push(await began.opened.then(() => 'fetched'));
       changed.open();
     };
-    await Promise.all([add(), step('pay', pay, { atMostOnce })]);
+    await Promise.all([add(), currentCall().step('pay', pay, { atMostOnce })]);
   });
   assert.deepEqual(await read('k'), { lines: ['fetched'] });
 });
@@ -255,9 +266,13 @@ test('a step that runs again finds its calls in any order, and repeats them only
     for (const key of keys.reverse()) await carts.key(key).run(add);
   };
   cluster.killWorkerAfterStep('s', { stored: false });
-  await run('k', () => step('s', callAll));
+  await run('k', () => currentCall().step('s', callAll));
   assert.deepEqual([await read('a'), await read('b')], [{ count: 1 }, { count: 2 }]);
-  await run('k', () => step('s', () => callAll().then(fail)).catch(() => step('s', callAll)));
+  await run('k', () =>
+    currentCall()
+      .step('s', () => callAll().then(fail))
+      .catch(() => currentCall().step('s', callAll, { retry: true })),
+  );
   assert.deepEqual([await read('a'), await read('b')], [{ count: 3 }, { count: 6 }]);
 });
 
@@ -267,7 +282,7 @@ test('work that has outlived its step can read the state, but cannot change the 
     run('k', async (self) => {
       const gate = new Gate();
       let late: unknown;
-      await step('s', () => {
+      await currentCall().step('s', () => {
         late = gate.opened.then(() => work(self));
       });
       self.state.lines.push('method');
@@ -296,7 +311,7 @@ test('a method can change its key when work of an ended step wakes it, or a sock
     };
     const gate = new Gate();
     let [late, socket]: Loose[] = [];
-    await step('s', () => {
+    await currentCall().step('s', () => {
       late = gate.opened.then(() => tick());
       socket = new AsyncResource('Socket');
     });
@@ -309,9 +324,9 @@ test('a method can change its key when work of an ended step wakes it, or a sock
 });
 
 test('errors for a promise and for an unknown option say what to pass', async () => {
-  const loose = step as Loose;
+  const loose = (...args: unknown[]) => scripted({}).run('k', () => (currentCall() as Loose).step(...args));
   await assert.rejects(loose('s', Promise.resolve('secret')), /argument is a promise; pass a function without calling/);
-  await assert.rejects(loose('s', fail, { once: true }), /the only option is atMostOnce/);
+  await assert.rejects(loose('s', fail, { once: true }), /atMostOnce, retry/);
 });
 
 test('a failed method lets its payment run, but starts no new step', async () => {
@@ -322,10 +337,10 @@ test('a failed method lets its payment run, but starts no new step', async () =>
     const attempt = ++attempts;
     const order = async () => {
       for (const name of ['pay', 'ship']) {
-        await step(name, () => tick().then(() => effects.push(`${name} ${attempt}`)), { atMostOnce });
+        await currentCall().step(name, () => tick().then(() => effects.push(`${name} ${attempt}`)), { atMostOnce });
       }
     };
-    return Promise.all([step('mail', () => attempt > 1 || fail()), order()]).then(() => {});
+    return Promise.all([currentCall().step('mail', () => attempt > 1 || fail()), order()]).then(() => {});
   });
   await carts.key('k').retried(action);
   assert.deepEqual(effects, ['pay 1', 'ship 2']);
@@ -336,7 +351,9 @@ for (const options of [{}, { atMostOnce }]) {
     t.mock.timers.enable({ apis: ['setTimeout'] });
     const { run } = scripted({});
     let hasFailed = false;
-    const calling = run('k', () => Promise.all([step('s', () => new Gate().opened, options), step('mail', fail)]));
+    const calling = run('k', () =>
+      Promise.all([currentCall().step('s', () => new Gate().opened, options), currentCall().step('mail', fail)]),
+    );
     const failing = assert.rejects(calling, { reason: 'no' }).then(() => {
       hasFailed = true;
     });
@@ -349,18 +366,22 @@ for (const options of [{}, { atMostOnce }]) {
   });
 }
 
-test('a method that returns during a step logs one warning', async (t) => {
+test('a method that has returned waits 10 seconds for its step, and then logs one warning', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
   const warnings = captureWarnings(t);
-  await scripted({}).run('k', async () => {
-    await step('awaited', () => {});
-    void step('forgotten', () => new Gate().opened);
-  });
-  assert.equal(warnings.filter((line) => /step 'forgotten' is running.*await the step/.test(line)).length, 1);
+  const calling = scripted({}).run('k', () => void currentCall().step('forgotten', () => new Gate().opened));
+  for (const ms of [9999, 1]) {
+    await settle();
+    assert.deepEqual(warnings, []);
+    t.mock.timers.tick(ms);
+  }
+  await calling;
+  assert.match(warnings.join('\n'), /^.*step 'forgotten' is still running.*await the step$/);
 });
 
 test('a planned kill whose step never occurs is an error', async () => {
   const { cluster, run } = scripted({});
   cluster.killWorkerAfterStep('pya');
-  await run('k', () => step('pay', () => {}));
+  await run('k', () => currentCall().step('pay', () => {}));
   await assert.rejects(cluster.stop(), /no step 'pya'/);
 });

@@ -2,7 +2,7 @@
 import {
   App,
   type Call,
-  currentUser,
+  currentCall,
   Folder,
   type InstanceInfo,
   type ListPage,
@@ -11,8 +11,6 @@ import {
   Stateful,
   Stored,
   StoredList,
-  step,
-  stepId,
 } from 'limpet';
 import { z } from 'zod';
 
@@ -99,7 +97,7 @@ class Notes extends Stored<Memory> {
     void this.stream(null);
     this.publish({ text });
     expectType<string>()(this.cursor);
-    expectType<string | undefined>()(currentUser());
+    expectType<string | undefined>()(currentCall().user);
     // @ts-expect-error: JSON has no undefined
     this.publish(undefined);
     // @ts-expect-error: only the library sets the cursor
@@ -211,14 +209,14 @@ app.stateful(Thread, { state: {}, lists: { draft: z.string() } });
 app.stateful(Thread, { state: {}, lists: { tags: z.number() } });
 
 // A step returns the awaited result of its function, with null for undefined.
-expectType<number>()(await step('s', () => 1 + 1));
-expectType<{ id: string }>()(await step('s', async () => ({ id: stepId() }), { atMostOnce: true }));
-expectType<null>()(await step('s', async () => {}));
-expectType<string | null>()(await step('s', () => ['a'][0]));
+expectType<number>()(await currentCall().step('s', () => 1 + 1));
+expectType<{ id: string }>()(await currentCall().step('s', async ({ id }) => ({ id }), { atMostOnce: true }));
+expectType<null>()(await currentCall().step('s', async () => {}));
+expectType<string | null>()(await currentCall().step('s', () => ['a'][0]));
 // @ts-expect-error: the work has already begun
-await step('s', Promise.resolve(1));
+await currentCall().step('s', Promise.resolve(1));
 // @ts-expect-error: steps have no such option
-await step('s', () => 1, { retries: 1 });
+await currentCall().step('s', () => 1, { retries: 1 });
 
 class Workspace extends Stored<object> {
   folder = new Folder({ sticky: 'SOFT', wait: '1m' });

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { App, currentUser, Stateful, Stored } from 'limpet';
+import { App, currentCall, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
@@ -29,7 +29,7 @@ function setUp(t: TestContext) {
       return during.peek?.(this);
     }
     tellUser() {
-      this.publish(currentUser() ?? null);
+      this.publish(currentCall().user ?? null);
     }
   }
 
@@ -176,13 +176,13 @@ test("only the user's own call has a user, and its idempotency key belongs to th
   let afterwards: Promise<unknown> | undefined;
   during.run = async (self) => {
     self.timer('t').tellUser();
-    afterwards = ended.opened.then(currentUser);
-    return [currentUser(), await rooms.key('child').peek()];
+    afterwards = ended.opened.then(() => assert.throws(currentCall, /only during a call/));
+    return [currentCall().user, await rooms.key('child').peek()];
   };
-  during.peek = () => currentUser() ?? 'nobody';
+  during.peek = () => currentCall().user ?? 'nobody';
   assert.deepEqual(await cluster.asUser('ada', rooms, 'k').run(), ['ada', 'nobody']);
   ended.open();
-  assert.deepEqual([await afterwards, currentUser()], [undefined, undefined]);
+  await afterwards;
   assert.equal(await cluster.asUser('bob', rooms, 'k').peek(), 'bob');
   for (const user of ['ada', 'ada', 'bob']) await cluster.asUser(user, rooms, 'k', { idempotencyKey: 'i' }).tellUser();
   await room.tellUser();

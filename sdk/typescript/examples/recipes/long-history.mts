@@ -1,4 +1,4 @@
-import { App, Stored, StoredList, step } from 'limpet';
+import { App, currentCall, Stored, StoredList } from 'limpet';
 import { z } from 'zod';
 
 type Message = { role: string; text: string };
@@ -13,7 +13,7 @@ class Assistant extends Stored<object> {
   async say(text: string) {
     this.messages.append({ role: 'user', text });
     const recent = await this.messages.last(20);
-    const answer = await step('model', () => askModel(recent));
+    const answer = await currentCall().step('model', () => askModel(recent));
     this.messages.append({ role: 'assistant', text: answer });
     return answer;
   }

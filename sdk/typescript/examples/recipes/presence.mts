@@ -1,8 +1,8 @@
-import { App, currentUser, Stored } from 'limpet';
+import { App, currentCall, Stored } from 'limpet';
 
 class Lobby extends Stored<{ present: string[]; recent: string[] }> {
   here() {
-    const user = currentUser() ?? 'guest';
+    const user = currentCall().user ?? 'guest';
     const { present, recent } = this.state;
     if (present.length === 0) this.timer('sweep', { after: '30s' }).sweep();
     if (!recent.includes(user)) recent.push(user);

@@ -2,7 +2,7 @@ import { codes, StateError } from '../errors.js';
 import { type Scope, type StepScope, stepStatuses } from '../scope.js';
 import { maxStepErrors } from '../state/limits.js';
 import type { MethodStep } from '../wire/generated.js';
-import { emptyEntry, type Position, type Use } from './step-frame.js';
+import { emptyEntry, type Position, type StepFrame, type Use } from './step-frame.js';
 import { titleOfStep } from './step-values.js';
 
 /** Pending has the unstored errors of the current step of one name. */
@@ -17,8 +17,8 @@ interface Pending {
 
 interface FailedCall {
   readonly entry: MethodStep;
-  /** The execution that has got the failure. It is undefined for the method. */
-  readonly receiver: StepScope | undefined;
+  /** The frame of the method or the execution that has got the failure. */
+  readonly receiver: StepFrame;
 }
 
 /**
@@ -57,7 +57,7 @@ export class PendingErrors {
     else pending.errors.push(error);
   }
 
-  addFailedCall(receiver: StepScope | undefined, runId: string, description: string): void {
+  addFailedCall(receiver: StepFrame, runId: string, description: string): void {
     const entry = {
       ...emptyEntry,
       name: runId,
@@ -73,7 +73,7 @@ export class PendingErrors {
   drop({ name, id }: StepScope): void {
     this.#byName.delete(name);
     for (const call of this.#failedCalls) {
-      if (call.receiver?.chain.some((step) => step.id === id)) this.#failedCalls.delete(call);
+      if (call.receiver.outer?.chain.some((step) => step.id === id)) this.#failedCalls.delete(call);
     }
   }
 
@@ -90,12 +90,14 @@ export class PendingErrors {
   storeBefore(caller: StepScope | undefined, name?: string): Promise<void> | undefined {
     for (const call of this.#failedCalls) {
       // A step that has ended has either handled the failure, or turned it into its own error.
-      if (call.receiver?.hasEnded && !isRetriedBy(caller, call.receiver)) continue;
+      const { outer } = call.receiver;
+      if (outer?.hasEnded ? !isRetriedBy(caller, outer) : hasGivenUp(call.receiver, caller)) continue;
       this.#failedCalls.delete(call);
       this.#write([call.entry]);
     }
     for (const pending of this.#byName.values()) {
-      const { failed } = pending;
+      const { failed, use } = pending;
+      if (hasGivenUp(use.frame, caller)) continue;
       if (failed.name === name ? failed.hasInnerErrors : !isRetriedBy(caller, failed)) this.#store(pending);
     }
     return this.#storing;
@@ -166,6 +168,11 @@ export function limitErrorOf(problem: string): StateError {
       "step's function and return a value, or continue in another call",
     codes.stateLimit,
   );
+}
+
+/** hasGivenUp is true if a frame has failed, and only waits for running steps. Their work doesn't go on from its errors. */
+function hasGivenUp(frame: StepFrame, caller: StepScope | undefined): boolean {
+  return frame.hasFailed && frame.outer !== caller;
 }
 
 /** isRetriedBy reports whether the work of `running` is part of a retry of `failed`. A retry doesn't go on from the error. */

@@ -249,7 +249,7 @@ function rebuild(details: Details): unknown {
   if (isForeign) define('type', type, true);
   for (const [member, json] of Object.entries(members)) define(member, decodeExactly('error', json), true);
   if (cause) define('cause', rebuild(cause), false);
-  if (errors) define('errors', errors.map(rebuild), false);
+  if (Base === (AggregateError as unknown)) define('errors', errors?.map(rebuild) ?? [], false);
   for (const member of lacks.filter((one) => !(one in error))) {
     // Otherwise, a handler such as `error.response?.status === 402` would take the wrong branch in silence.
     const get = () => {

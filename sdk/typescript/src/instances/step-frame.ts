@@ -80,6 +80,8 @@ export interface Use {
   /** True if the step has got its outcome, so that the next use of the name is another step. */
   hasOutcome: boolean;
   slot?: Slot;
+  /** Is called when the caller gets the error. Until then, no other step can depend on it. */
+  onHandOver?: () => void;
   /** Set while the step only waits for its turn. It resolves when the name is free. */
   freed?: Promise<void>;
 }

@@ -177,6 +177,7 @@ export class Steps {
         : undefined;
     const endUse = () => {
       this.#uses--;
+      if (!frame.isOver) use.onHandOver?.();
       frame.endUse(use, failure);
     };
     if (!('error' in ending)) this.#answers.noteResult(position);
@@ -231,7 +232,7 @@ export class Steps {
 
   /** noteFailedCall records that a step, or else the method, has got the failure of a call. */
   noteFailedCall(receiver: StepScope | undefined, runId: string, description: string): void {
-    this.#pending.addFailedCall(receiver, runId, description);
+    this.#pending.addFailedCall(this.frameAt(receiver ?? this.scope), runId, description);
   }
 
   /** forgetErrors is described at the function of this name. `names` are stored names. */
@@ -474,7 +475,7 @@ export class Steps {
       const encoded = encodeError(findStateChange(running, ending) ?? ending.error, use.position.encodeCounts());
       const complete = body.items ? body.items.addTo(encoded, maxStepErrorBytes) : encoded;
       const entry = { ...ended, ...(complete ?? encoded), status: stepStatuses.raised, isKept: !body.independent };
-      this.#pending.add(use, running, entry, complete ? undefined : tooManyItems);
+      use.onHandOver = () => this.#pending.add(use, running, entry, complete ? undefined : tooManyItems);
       throw copyOfError(running.name, encoded);
     }
     try {
