@@ -347,7 +347,9 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
         const start = async (text: string) => runs[text]?.push(await (await note.runNoWait({ text })).runId);
         await currentCall().step('skipped', () => start('skipped'));
         for (let i = 0; i < 2; i++)
-          await assert.rejects(currentCall().step('repeated', () => start('repeated').then(() => assert.fail()), { retry: true }));
+          await assert.rejects(
+            currentCall().step('repeated', () => start('repeated').then(() => assert.fail()), { retry: true }),
+          );
         await start('method');
         if (this.context.retryCount() === 0) throw new Error('again');
       }
@@ -485,9 +487,12 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       }
       async renew() {
         await wallets.key('k').book();
-        await wallets.key('k').charge(++tries).catch((error: Error) => {
-          refusal = error.message;
-        });
+        await wallets
+          .key('k')
+          .charge(++tries)
+          .catch((error: Error) => {
+            refusal = error.message;
+          });
         throw new Error('again');
       }
     }
@@ -500,6 +505,37 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await plans.deleteKey('k');
     assert.match(refusal, /wallet\/k charge runs at most once.*--call [\w-]+ --key 'plan\/k' --timer/);
     assert.deepEqual(effects, ['book', 'charge']);
+  });
+
+  test("a hook's call that runs at most once refuses no step, and a shared method keeps a failed call", async (t) => {
+    const effects: string[] = [];
+    class Bank extends Stateful {
+      charge(name: string) {
+        effects.push(name);
+        if (name === 'card') throw new Error('declined');
+      }
+    }
+    class Order extends Stateful {
+      override async load() {
+        await banks.key('k').charge('load');
+      }
+      pay() {
+        if (this.context.retryCount() === 0) throw new Error('again');
+        return currentCall().step('pay', () => 'paid', { atMostOnce: true });
+      }
+      async fallBack() {
+        const bank = banks.key('k');
+        await bank.charge('card').catch(() => bank.charge('wallet'));
+        if (this.context.retryCount() === 0) throw new Error('again');
+      }
+    }
+    const app = newApp();
+    const banks = app.stateful(Bank, { methods: { charge: { atMostOnce: true } } });
+    const orders = app.stateful(Order, { methods: { pay: { retries: 1 }, fallBack: { retries: 1, shared: true } } });
+    await startWorker(t, app);
+    assert.equal(await orders.key('k').pay(), 'paid');
+    await orders.key('k').fallBack();
+    assert.deepEqual(effects, ['load', 'card', 'wallet']);
   });
 
   test('a method that rethrows the cancellation of an earlier call fails', async (t) => {

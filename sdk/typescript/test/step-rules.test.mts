@@ -110,6 +110,27 @@ test('a failed call keeps its failure after a fallback, unless an independent st
   }
 });
 
+test('a shared method keeps the failure before its fallback too', async () => {
+  const { effects, pay, refuseOnce } = bank();
+  let attempts = 0;
+  class Shop extends Stored<object> {
+    charge(name: string) {
+      return name === 'card' ? refuseOnce(name) : pay(name);
+    }
+    async order(): Promise<void> {
+      const other = shops.key('bank');
+      await other.charge('card').catch(() => other.charge('wallet'));
+      if (++attempts === 1) fail();
+    }
+  }
+  const app = new App();
+  const shops = app.stateful(Shop, { state: {}, methods: { order: { shared: true, retries: 1 } } });
+  const cluster = new FakeCluster(app);
+  await shops.key('k').order();
+  await cluster.stop();
+  assert.deepEqual(effects, ['card refused', 'wallet']);
+});
+
 test('a retry does not continue the failed call that a loop has replaced', async () => {
   for (const isInStep of [false, true]) {
     const { carts, register } = scripted({});

@@ -389,7 +389,7 @@ function publicError(what: string, error: unknown): unknown {
   return new ClusterError(`${what}: ${problem}`, error.status);
 }
 
-/** notRecorded returns the error for a call of an earlier attempt that has left the history. */
+/** notRecorded returns the error for a call of an earlier attempt that has left the history. Only its code is certain. */
 function notRecorded(runId: string): CallError {
   const reason = 'the cluster no longer has the outcome of this call, which may have taken effect';
   return new CallError(runId, 'FAILED', reason, codes.notRecorded);

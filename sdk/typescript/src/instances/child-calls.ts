@@ -14,14 +14,14 @@ export class ChildCall {
   readonly #caller: StepScope | undefined;
   readonly #title: string;
 
-  /** begin returns undefined in a hook or a shared method, which store nothing. isAtMostOnce asks about the called method. */
+  /** begin returns undefined in a hook, whose calls no later attempt finds. isAtMostOnce asks about the called method. */
   static begin(
     scope: Scope,
     request: Request,
     childKey: string,
     isAtMostOnce: () => Promise<boolean>,
   ): ChildCall | undefined {
-    return scope.isHook || scope.shared ? undefined : new ChildCall(scope, request, childKey, isAtMostOnce);
+    return scope.isHook ? undefined : new ChildCall(scope, request, childKey, isAtMostOnce);
   }
 
   private constructor(

@@ -10,6 +10,7 @@ import { createLists } from '../state/list-version.js';
 import { checkTextEnd, type Stateful } from '../stateful.js';
 import { parseArgument } from '../validation.js';
 import type { Entry } from './entries.js';
+import { throwIfRefused } from './refusals.js';
 
 /** Running shared calls have this time to return before their instance is closed. */
 export const sharedGraceMs = 5000;
@@ -125,7 +126,7 @@ export class SharedCalls {
     task.times?.begin('method');
     const running = run();
     entry.folder?.keepFor(running);
-    const result = await this.#awaitOrAbandon(running, method, task);
+    const result = await this.#awaitOrAbandon(running, method, task).finally(() => throwIfRefused(scope));
     scope.hasReturned = true;
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();

@@ -110,7 +110,7 @@ export class FakeSteps {
   #findRefusal(call: FakeCall): string {
     const folder = this.#calls.get(call.callId)?.folder;
     if (folder === undefined || folder === this.folderOf(call)) return '';
-    return 'the key has got a new, empty folder since a step was stored, so the files of that step are missing; make a new call';
+    return 'the key has got a new, empty folder since a step was stored, so the files that its function wrote are gone; start a new call, or set the timer again';
   }
 
   #takeKill({ name, count, status }: MethodStep): PlannedKill | undefined {
