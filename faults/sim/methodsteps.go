@@ -55,6 +55,7 @@ func (d randomizer) addMethodSteps(p *Plan) {
 // useMethodSteps makes the methods take steps from now on. For the given time, an operator cancels and retries running calls.
 func (w *world) useMethodSteps(host string, length time.Duration) {
 	w.takesMethodSteps.Store(true)
+	w.background.Go(func() { w.settleHeldCalls(host) })
 	for end := time.Now().Add(length); sleep(w.ctx, w.drawDurationBetween(0, time.Second)) == nil && time.Now().Before(end); {
 		view := w.observer.latest().view
 		running := slices.DeleteFunc(slices.Collect(view.Runs(false)), func(r *state.Run) bool {
@@ -145,6 +146,7 @@ func (b *execution) takeMethodSteps(call string) {
 	t, names := &stepTaker{execution: b, call: call}, methodStepNames(b.metadata()[limpetv1.MetadataPinKey])
 	w.shuffle(names)
 	counts := map[string]int32{}
+	t.storeNote()
 	if !t.storeCaughtError() {
 		return
 	}

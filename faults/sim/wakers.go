@@ -84,6 +84,9 @@ func findWakers(v state.View, t *state.TaskRun) (all []waker) {
 		all = append(all, queueWaker(t))
 	case state.Backoff:
 		timer("the next retry", t.Deadline, cause.RetryBackoff)
+		if t.IsHeldInDoubt() {
+			all = append(all, waker{what: "an operator", codes: []cause.Code{cause.StepInDoubt, cause.MethodInDoubt}})
+		}
 	case state.Assigned:
 		timer("the delivery timeout", t.Deadline, cause.DispatchedNotStarted)
 	case state.Running:

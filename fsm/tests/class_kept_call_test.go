@@ -44,7 +44,7 @@ func TestFailedCallIsFoundUntilAnAttemptFails(t *testing.T) {
 	})
 }
 
-func TestTriesOfATimerFindTheCallsOfTheirSteps(t *testing.T) {
+func TestTriesOfATimerFindTheirCalls(t *testing.T) {
 	const given = classWithOptions + "trigger r c.a sticky=c/1\ncommit r.a timer:t=a/1s\nsleep 1s\nname-timer c/1 t fired\n"
 	const call, fails = "trigger kid c.a sticky=c/2 parent=fired.a step=charge\n", "\nfail fired.a\n"
 	const next = "\nsleep 2s\nname-timer c/1 t next\n? same fired next => false\n"
@@ -57,12 +57,12 @@ func TestTriesOfATimerFindTheCallsOfTheirSteps(t *testing.T) {
 		{"a call that completes in the pause", call + fails + "commit kid.a n=1" + again + findsKid},
 		{"in the third try", call + fails + next + third + findsKid},
 		{"after an error of the step", call + "step fired.a charge unstorable:1" + fails + again + findsKid},
-		{"a failed call that is spent", call + "step kid.a pay started\nfail kid.a" + fails + again + findsKid},
-		{"a cancelled call that is spent", call + "step kid.a pay started" + fails + "cancel kid" + again + findsKid},
+		{"a failed call continues", call + "step kid.a pay started\nfail kid.a" + fails + again + continuesKid + hasStartedPay},
+		{"a cancelled call continues", call + "step kid.a pay started" + fails + "cancel kid" + again + continuesKid + hasStartedPay},
 		{"a failed call that an operator has retried", call + "fail kid.a" + fails + "retry kid\ncommit kid.a n=1" + again + findsKid},
 		{
-			"a failed call that becomes spent in the pause",
-			call + "trigger wallet c.a sticky=c/3 parent=kid.a key=k\nfail kid.a" + fails + "step wallet.a pay started" + again + findsKid,
+			"a failed call continues with a call that pays in the pause",
+			call + "trigger wallet c.a sticky=c/3 parent=kid.a key=k\nfail kid.a" + fails + "step wallet.a pay started" + again + continuesKid + findsWallet,
 		},
 		{"not a failed call", call + "fail kid.a" + fails + again + startsNew},
 		{"not a failed call that has left the memory", call + "fail kid.a\narchive" + fails + again + startsNew},
@@ -70,7 +70,19 @@ func TestTriesOfATimerFindTheCallsOfTheirSteps(t *testing.T) {
 		{"not a call that fails in the pause", call + "fail-for fired.a 1h\nfail kid.a\narchive\nsleep 1h" + again + startsNew},
 		{"not a call that fails in the next try", call + fails + next + "fail kid.a\narchive" + third + startsNew},
 		{"not the call of a step with an outcome", call + "step fired.a charge 1" + fails + again + startsNew},
-		{"not a call outside of a step", "trigger kid c.a sticky=c/2 parent=fired.a key=k" + fails + next + "trigger again c.a sticky=c/2 parent=next.a key=k" + startsNew},
+		{
+			"but its call of a method that runs at most once",
+			"trigger kid c.once sticky=c/2 parent=fired.a step=charge\nstep fired.a charge 1" + fails + next + "trigger again c.once sticky=c/2 parent=next.a step=charge" + findsKid,
+		},
+		{"a call outside of a step", "trigger kid c.a sticky=c/2 parent=fired.a key=k" + fails + next + "trigger again c.a sticky=c/2 parent=next.a key=k" + findsKid},
+		{"not the call of a hook", "trigger kid c.a sticky=c/2 parent=fired.a key=hook-1" + fails + next + "trigger again c.a sticky=c/2 parent=next.a key=hook-1" + startsNew},
+		{"a failure after which the try has gone on", call + "fail kid.a\nstep fired.a kid failed\narchive" + fails + next + third + findsKid},
+		{"not a forgotten call", call + "commit kid.a n=1" + fails + "forget-call kid c/1 t" + again + startsNew},
+		{"not a forgotten failure", call + "fail kid.a\nstep fired.a kid failed" + fails + "forget-call kid c/1 t" + again + startsNew + "\n? method-steps next.a => none"},
+		{"a failed call continues from the history", call + "step kid.a pay started\nfail kid.a\narchive" + fails + next + third + continuesKid + hasStartedPay},
+		{"with its first ID after a second failure", call + "step kid.a pay started\nfail kid.a" + fails + again + "\nfail again.a\narchive" + third + "\n? call-id again => kid" + hasStartedPay},
+		{"its failure stays if its steps are gone", call + "step kid.a pay 1" + fails + "fail-for kid.a 1s\narchive\nlose-history\nname-timer c/1 t next\ntrigger again c.a sticky=c/2 parent=next.a step=charge" + findsKid},
+		{"no call of the method begins after its try", fails + "trigger kid c.a sticky=c/2 parent=fired.a key=k\n? refusal => CONFLICT...STEP_CALL_AFTER_TRY"},
 		{
 			"not the call of a shared method",
 			"trigger kid c.read sticky=c/2 parent=fired.a step=charge" + fails + next + "trigger again c.read sticky=c/2 parent=next.a step=charge" + startsNew,
@@ -110,17 +122,17 @@ func TestNextTryLendsItsSlotToACallOfAnEarlierTry(t *testing.T) {
 		? kid.b => ASSIGNED...`}})
 }
 
-func TestFailedCallIsSpentByWorkAtAnyDepth(t *testing.T) {
-	const given = classWithOptions + "trigger order c.b sticky=c/1\ntrigger kid c.a sticky=c/2 parent=order.b key=refund\n"
-	const wallet, once = "trigger wallet c.a sticky=c/3 parent=kid.a key=k\n", "trigger wallet c.once sticky=c/3 parent=kid.a key=k\n"
-	const pays, deeper = "step wallet.a pay started\n", "trigger mid c.a sticky=c/4 parent=kid.a key=k\ntrigger wallet c.a sticky=c/3 parent=mid.a key=k\n"
-	const retry = "\nfail order.b\nsleep 5s\ntrigger again c.a sticky=c/2 parent=order.b key=refund"
-	const again = "\nfail kid.a" + retry
+func TestMethodThatRunsAtMostOnceIsSpentByWorkAtAnyDepth(t *testing.T) {
+	const given = classWithOptions + "trigger order c.b sticky=c/1\ntrigger kid c.once sticky=c/2 parent=order.b key=refund\n"
+	const wallet, once = "trigger wallet c.a sticky=c/3 parent=kid.once key=k\n", "trigger wallet c.once sticky=c/3 parent=kid.once key=k\n"
+	const pays, deeper = "step wallet.a pay started\n", "trigger mid c.a sticky=c/4 parent=kid.once key=k\ntrigger wallet c.a sticky=c/3 parent=mid.a key=k\n"
+	const retry = "\nfail order.b\nsleep 5s\ntrigger again c.once sticky=c/2 parent=order.b key=refund"
+	const again = "\nfail kid.once" + retry
 	playWithRestores(t, given, []scenario{
 		{"a completed call with a step that runs at most once", wallet + pays + "commit wallet.a n=1" + again + findsKid},
 		{"that has left the memory", wallet + pays + "commit wallet.a n=1\narchive" + again + findsKid},
 		{"an unfinished call with such a step", wallet + pays + again + findsKid},
-		{"such a step begins after the failure", wallet + "fail kid.a\n" + pays + retry + findsKid},
+		{"such a step begins after the failure", wallet + "fail kid.once\n" + pays + retry + findsKid},
 		{"three calls below", deeper + pays + "commit wallet.a n=1\ncommit mid.a n=1\narchive" + again + findsKid},
 		{"a completed method that runs at most once", once + "commit wallet.once n=1\narchive" + again + findsKid},
 		{"an unfinished one", once + again + findsKid},

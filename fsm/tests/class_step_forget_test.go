@@ -11,12 +11,12 @@ import (
 )
 
 // playForgetStep plays `forget NAME[#COUNT] RUN` and `forget NAME[#COUNT] SPACE/KEY TIMER`.
-func (p *scenarioPlayer) playForgetStep(args []string) {
-	space, key, isTimer := strings.Cut(args[1], "/")
+func (p *scenarioPlayer) playForgetStep(name string, owner []string, isCall bool) {
+	space, key, isTimer := strings.Cut(owner[0], "/")
 	if isTimer {
-		p.apply(p.withHeads(forgetStep(args[0], &limpetv1.ForgetStep{Space: space, Key: key, Timer: args[2]})))
+		p.apply(p.withHeads(forgetStep(name, &limpetv1.ForgetStep{Space: space, Key: key, Timer: owner[1], IsCall: isCall})))
 	} else {
-		p.apply(forgetStep(args[0], &limpetv1.ForgetStep{RunId: p.id(args[1]), Past: p.pastRuns()}))
+		p.apply(forgetStep(name, &limpetv1.ForgetStep{RunId: p.id(owner[0]), Past: p.pastRuns(), IsCall: isCall}))
 	}
 }
 

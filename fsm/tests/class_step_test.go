@@ -14,16 +14,19 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// playMethodStep plays `step RUN.TASK NAME[#COUNT] OUTCOME [ATTEMPT [WORKER]]`. The OUTCOME is JSON, started, error, raised:ORDER or
-// unstorable:ORDER. With a WORKER, the result is late.
+// playMethodStep plays `step RUN.TASK NAME[#COUNT] OUTCOME [ATTEMPT [WORKER]]`. The OUTCOME is JSON, started, error, failed if NAME is a
+// call, or raised:ORDER, cancelled:ORDER or unstorable:ORDER, with a further :kept. With a WORKER, the result is late.
 func (p *scenarioPlayer) playMethodStep(args []string) {
 	t := p.task(args[0])
 	name, count, _ := strings.Cut(args[1], "#")
 	step := &limpetv1.MethodStep{Name: name, Count: int32(atoi(p.t, cmp.Or(count, "1"))), Status: limpetv1.MethodStep_DONE}
 	switch kind, order, _ := strings.Cut(args[2], ":"); kind {
-	case "raised", "unstorable":
-		step.Status, step.Error = limpetv1.MethodStep_Status(limpetv1.MethodStep_Status_value[strings.ToUpper(kind)]), args[2]
+	case "raised", "unstorable", "cancelled":
+		order, step.IsKept = strings.CutSuffix(order, ":kept")
+		step.Status, step.Error = limpetv1.MethodStep_Status(limpetv1.MethodStep_Status_value[strings.ToUpper(kind)]), kind+":"+order
 		step.Order = int64(atoi(p.t, order))
+	case "failed":
+		step.Status, step.Name, step.Order = limpetv1.MethodStep_CALL_FAILED, p.id(name), 1
 	case "started":
 		step.Status = limpetv1.MethodStep_STARTED
 	case "error":
@@ -39,8 +42,8 @@ func (p *scenarioPlayer) playMethodStep(args []string) {
 	if len(args) > 4 {
 		c.GetPutStep().Late = &limpetv1.LateStep{WorkerId: p.id(args[4]), CallId: p.names["timer"]}
 	}
-	if id := fsm.TimerCallID(p.m.Peek(), p.m.Peek().MustRun(t.Run)); id != "" && p.names["timer"] == "" {
-		p.names["timer"] = id // of the first timer that takes a step
+	if r := p.m.Peek().MustRun(t.Run); r.IsTimerCall() && p.names["timer"] == "" {
+		p.names["timer"] = fsm.CallID(p.m.Peek(), r) // of the first timer that takes a step
 	}
 	p.apply(c)
 }
@@ -48,7 +51,7 @@ func (p *scenarioPlayer) playMethodStep(args []string) {
 // stepID returns the ID of the first step with a name in a call, or in the latest try of a timer.
 func (p *scenarioPlayer) stepID(run, name string) string {
 	v := p.m.Peek()
-	return ids.ForStep(cmp.Or(fsm.TimerCallID(v, v.MustRun(state.RunID(run))), run), name, 1)
+	return ids.ForStep(cmp.Or(fsm.CallID(v, v.MustRun(state.RunID(run))), run), name, 1)
 }
 
 func putStep(task string, attempt int32, step *limpetv1.MethodStep) fsm.Command {
@@ -141,9 +144,7 @@ func TestStepsDoNotChangeTheChildrenOfACall(t *testing.T) {
 		trigger again c.a sticky=c/2 parent=r.b key=k
 	`
 	playWithRestores(t, parent, []scenario{
-		{"a failed child starts anew", "step kid.a plan 1" + again + "? same kid again => false"},
-		{"not if it has begun a step that runs at most once", "step kid.a pay started" + again + "? same kid again => true"},
-		{"nor if that step is done", "step kid.a pay started\nstep kid.a pay 1" + again + "? same kid again => true"},
+		{"a failed child continues in a new run", "step kid.a plan 1" + again + continuesKid},
 	})
 }
 

@@ -254,7 +254,7 @@ func TestAllTriesOfATimerHaveOneCallID(t *testing.T) {
 		p := newStoredPlayer(t, given)
 		try := func(run, end string) string {
 			p.playText("sleep 2s\nname-timer c/1 t " + run)
-			id := fsm.TimerCallID(p.m.Peek(), p.m.Peek().MustRun(state.RunID(p.id(run))))
+			id := fsm.CallID(p.m.Peek(), p.m.Peek().MustRun(state.RunID(p.id(run))))
 			p.playText(end)
 			return id
 		}

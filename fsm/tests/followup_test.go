@@ -180,7 +180,7 @@ func (c *stepCheck) checkTaskRunCanContinue(r *state.Run, t *state.TaskRun) {
 	v := c.after
 	switch {
 	case t.Status.Held() || t.Status == state.Backoff:
-		if t.Deadline == 0 {
+		if t.Deadline == 0 && !t.IsHeldInDoubt() {
 			c.addProblem("task run %s is %s, and has no timer", t.ID, t.Status)
 		}
 	case t.Status == state.Blocked:

@@ -61,7 +61,12 @@ func (m *model) putRandomStep() {
 	}
 	attempt := max(0, t.attempt-int32(m.draw(0, 1, "earlier")))
 	c := putStep(t.id, attempt, &limpetv1.MethodStep{Name: "n", Count: 1, Status: limpetv1.MethodStep_STARTED})
-	switch m.draw(0, 2, "command") {
+	switch m.draw(0, 4, "command") {
+	case 3:
+		c = putNote(t.id, attempt, "1")
+	case 4:
+		m.applyAndCompare(settleHeldCalls(false, t.id), func() modelAnswer { return modelAnswer{ignored: true} }, "release %s, which isn't held", t.name())
+		return
 	case 1:
 		c.Kind = &limpetv1.Command_MarkUnusedSteps{MarkUnusedSteps: &limpetv1.MarkUnusedSteps{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt}}
 	case 2:

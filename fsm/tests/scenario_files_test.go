@@ -261,7 +261,7 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 	case "restore-backup":
 		p.m = restoreFromSnapshot(p.t, p.m)
 		p.checkStep(func() fsm.Outcome {
-			p.m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: p.nextID(), Era: p.m.Peek().Era() + 1})
+			p.m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: p.nextID(), Era: p.m.Peek().Era() + 1, Wall: int64(p.now) + int64(p.wallAhead) + 1})
 			return fsm.Outcome{}
 		})
 		p.apply()
@@ -422,7 +422,7 @@ func (p *scenarioPlayer) playTrigger(args []string) {
 			spec.Labels = []*limpetv1.LabelWish{{Label: &limpetv1.Label{Key: lk, Text: lv}, Required: true, Weight: 100}}
 		}
 	}
-	if res := p.trigger(spec); res.Refusal == nil {
+	if res := p.triggerWithRecord(spec); res.Refusal == nil {
 		p.names[args[0]] = res.IDs[0]
 	}
 }
@@ -486,6 +486,14 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(p.answerResourceQuery(args))
 	case "route":
 		return p.namesForIDs(p.describeRoute(args[1]))
+	case "call-id":
+		return p.namesForIDs(fsm.CallID(v, v.MustRun(state.RunID(p.id(args[1])))))
+	case "held":
+		return p.describeHeldCalls()
+	case "note":
+		return describeNote(v, args[1])
+	case "steps-refused":
+		return fmt.Sprint(fsm.WhyStepsAreRefused(v, p.task(args[1])) != nil)
 	case "method-steps":
 		return describeMethodSteps(p.m.Peek(), p.task(args[1]).ID)
 	case "cleanups":

@@ -19,6 +19,9 @@ import (
 //	commit RUN.TASK [attempt=N] [base=VERSION] CHANGE ...   by default, the base is the stored version
 //	step RUN.TASK NAME OUTCOME | ? method-steps RUN.TASK   see class_step_test.go
 //	forget NAME RUN | forget NAME SPACE/KEY TIMER   see class_step_forget_test.go
+//	forget-call CALL RUN | forget-call CALL SPACE/KEY TIMER | lose-history | ? call-id RUN   see class_continued_call_test.go
+//	release-held RUN | interrupt-held RUN | ? held   see class_doubt_test.go
+//	note RUN.TASK JSON | ticket-cancel RUN | ? note SPACE/KEY   see class_note_test.go
 //	no-commit RUN.TASK   complete a call like an old worker
 //	import SPACE/KEY [replace] CHANGE ... | delete-key SPACE/KEY
 //	park SPACE/KEY ... | load SPACE/KEY ... | ? place SPACE/KEY   see class_parking_test.go
@@ -57,7 +60,17 @@ func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 	case "step":
 		p.playMethodStep(args)
 	case "forget":
-		p.playForgetStep(args)
+		p.playForgetStep(args[0], args[1:], false)
+	case "forget-call":
+		p.playForgetStep(p.id(args[0]), args[1:], true)
+	case "lose-history":
+		p.history = nil
+	case "release-held", "interrupt-held":
+		p.apply(settleHeldCalls(verb == "interrupt-held", p.id(args[0])))
+	case "note":
+		p.apply(putNote(string(p.task(args[0]).ID), p.task(args[0]).Attempt, args[1]))
+	case "ticket-cancel":
+		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: testTenant, Ids: []string{p.id(args[0])}, IsByTicket: true}}})
 	case "no-commit":
 		p.apply(reportCommand("completed", string(p.task(args[0]).ID), -1, ""))
 	case "import":

@@ -1,0 +1,78 @@
+package fsm_test
+
+import (
+	"cmp"
+	"strings"
+	"testing"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+)
+
+func settleHeldCalls(interrupt bool, runs ...string) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_SettleHeldCalls{SettleHeldCalls: &limpetv1.SettleHeldCalls{
+		TenantId: testTenant, RunIds: runs, Interrupt: interrupt, Actor: "ops",
+	}}}
+}
+
+// describeHeldCalls answers `? held` with RUN:STEP for each held call.
+func (p *scenarioPlayer) describeHeldCalls() string {
+	var all []string
+	for t := range p.m.Peek().HeldCalls(testTenant, "") {
+		all = append(all, p.nameOf(string(t.Run))+":"+fsm.HeldStep(t).GetName())
+	}
+	return cmp.Or(strings.Join(all, " "), "none")
+}
+
+// playRestores plays scenarios whose logs can't be replayed, because a restore is no command.
+func playRestores(t *testing.T, given string, all []scenario) {
+	t.Helper()
+	for _, s := range all {
+		t.Run(s.name, func(t *testing.T) { newStoredPlayer(t, given+"\n"+s.text) })
+	}
+}
+
+const afterRestore = "\nrestore-backup\nattach one\n"
+
+func TestCallInDoubtIsHeldAtAStepThatRunsAtMostOnce(t *testing.T) {
+	const pays, isHeld, isFree = "step r.a pay started\n", "? held => r:pay\n", "? held => none\n"
+	playRestores(t, classWithOptions+"trigger r c.a sticky=c/1\nstep r.a early started"+afterRestore, []scenario{
+		{"it is held, and stores no start", pays + isHeld + "? why r.a => HELD_IN_DOUBT...\n? method-steps r.a => early#1=started@0"},
+		{"for any time", pays + "sleep 48h\n" + isHeld},
+		{"not at an ordinary step", "step r.a plan 1\n" + isFree},
+		{"other calls of its key go on", "trigger other c.a sticky=c/1\n" + pays + "? other.a => ASSIGNED...\nstep other.a pay started\n" + isHeld},
+		{"its worker can drain", pays + "drain one\nfree c/1\n? worker one => ...drained...\n" + isHeld},
+		{"it outlives its worker", pays + otherWorker + isHeld + "release-held r\n? r.a => ASSIGNED..."},
+		{"a release ends the doubt", pays + "release-held r\n? r.a => ASSIGNED...\n" + pays + "step r.a mail started\n" + isFree},
+		{"it then waits for its turn", pays + "trigger other c.a sticky=c/1\nrelease-held r\n? r.a => QUEUED...\ncommit other.a n=1\n? r.a => ASSIGNED..."},
+		{"an interrupted step doesn't begin", pays + "interrupt-held r\n" + pays + "? refusal => CONFLICT...STEP_WAS_INTERRUPTED"},
+		{"the step after it is held too", pays + "interrupt-held r\nstep r.a mail started\n? held => r:mail"},
+		{"a cancellation ends the hold", pays + "cancel r\n" + isFree + "retry r\n" + pays + isHeld},
+		{"a second restore keeps it", pays + afterRestore + isHeld},
+		{"its calls are in doubt", "trigger kid c.a sticky=c/2 parent=r.a key=k\nstep kid.a pay started\n? held => kid:pay"},
+		{"not after its release", pays + "release-held r\ntrigger kid c.a sticky=c/2 parent=r.a key=k\nstep kid.a pay started\n" + isFree},
+		{"a method that runs at most once is held", "trigger kid c.once sticky=c/2 parent=r.a key=k\n? held => kid:\nrelease-held kid\n? kid.once => ASSIGNED..."},
+		{
+			"it fails for good if it is interrupted",
+			"trigger kid c.once sticky=c/2 parent=r.a key=k\ninterrupt-held kid\n? kid.once => FAILED...\nfail r.a\ntrigger again c.once sticky=c/2 parent=r.a key=k" + findsKid,
+		},
+	})
+}
+
+func TestTimersThatWereDueBeforeARestoreAreInDoubt(t *testing.T) {
+	const pays, isHeld, isFree = "name-timer c/1 t try\nstep try.a pay started\n", "? held => try:pay\n", "? held => none\n"
+	const late = "skip 3h" + afterRestore
+	playRestores(t, classWithOptions+"trigger r c.a sticky=c/1\ncommit r.a timer:t=a/1h\n", []scenario{
+		{"a timer that was due", late + pays + isHeld},
+		{"in its next try", late + "name-timer c/1 t first\nfail first.a\nsleep 2s\n" + pays + isHeld},
+		{"not in the try after a release", late + pays + "release-held try\nfail try.a\nsleep 2s\nname-timer c/1 t next\nstep next.a mail started\n" + isFree},
+		{"a timer of a parked key", "release-key c/1\nfree c/1\npark c/1\n" + late + "load c/1\n" + pays + isHeld},
+		{"not a timer that is due later", afterRestore + "sleep 1h\n" + pays + isFree},
+		{"not a timer that is set later for an old date", late + "trigger s c.a sticky=c/2\ncommit s.a timer:t=a/@1s\nsleep 1s\nname-timer c/2 t try\nstep try.a pay started\n" + isFree},
+		{"a timer that it sets", late + "name-timer c/1 t first\ncommit first.a timer:t=a/90m\nsleep 90m\n" + pays + isHeld},
+		{
+			"not one that the original can't have fired",
+			late + "name-timer c/1 t first\ncommit first.a timer:t=a/90m\nsleep 90m\nname-timer c/1 t second\ncommit second.a timer:t=a/90m\nsleep 90m\n" + pays + isFree,
+		},
+	})
+}
