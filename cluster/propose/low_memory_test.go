@@ -66,6 +66,8 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"a workflow", &limpetv1.Command{Kind: put("new")}, reserveNone, reserveLarge},
 		{"a workflow that is registered again", &limpetv1.Command{Kind: put("known")}, reserveNone, reserveNone},
 		{"a forgotten step", &limpetv1.Command{Kind: &limpetv1.Command_ForgetStep{}}, reserveNone, reserveLarge},
+		{"a note", &limpetv1.Command{Kind: &limpetv1.Command_PutNote{}}, reserveNone, reserveSmall},
+		{"settled calls", &limpetv1.Command{Kind: &limpetv1.Command_SettleHeldCalls{}}, reserveNone, reserveNone},
 		{"unused steps", &limpetv1.Command{Kind: &limpetv1.Command_MarkUnusedSteps{}}, reserveNone, reserveNone},
 		{"schedules", &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{}}, reserveNone, reserveLarge},
 		{"a filter", &limpetv1.Command{Kind: &limpetv1.Command_PutFilter{}}, reserveNone, reserveLarge},

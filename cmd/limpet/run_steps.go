@@ -119,7 +119,7 @@ func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
 
 // failsInLaterAttempts reports whether all later attempts get an error from the step of a method.
 func failsInLaterAttempts(x *limpetv1.StepInfo) bool {
-	return x.GetStatus() == "INTERRUPTED" || x.GetStatus() == "FAILED" || x.GetStatus() == "UNSTORABLE"
+	return x.GetStatus() == "INTERRUPTED" || x.GetStatus() == "FAILED" || x.GetStatus() == "UNSTORABLE" || x.GetLabel() == limpetv1.KeptErrorLabel
 }
 
 // stepAttempt names the attempt that has run the step of a method.

@@ -117,7 +117,7 @@ func TestLaterAttemptLoadsTheKeysOfItsCalls(t *testing.T) {
 		}
 		last, err := c.member.LoadChildKeys(t.Context(), r)
 		must(t)(last, err)
-		wantMessage(t, "the last page", last, &limpetv1.LoadChildKeysResponse{Children: []*limpetv1.ChildKeyInfo{{Workflow: "chat.say", Key: "2000-hash"}}})
+		wantMessage(t, "the last page", last, &limpetv1.LoadChildKeysResponse{Children: []*limpetv1.ChildKeyInfo{{Workflow: "chat.say", Key: "2000-hash", RunId: last.GetChildren()[0].GetRunId()}}})
 		c.moveToOtherWorker()
 		if !strings.Contains(c.task.GetAdditionalMetadata(), `"limpet.pin.children":"true"`) {
 			t.Errorf("the next attempt has the metadata %s", c.task.GetAdditionalMetadata())

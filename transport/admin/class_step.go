@@ -42,7 +42,7 @@ func describeMethodStep(out *limpetv1.StepInfo, v state.View, t *state.TaskRun, 
 		out.Label = "at most once"
 	}
 	if x.IsKept {
-		out.Label = "stays for retries"
+		out.Label = limpetv1.KeptErrorLabel
 	}
 	out.IsFromEarlierAttempt = x.Attempt < t.Attempt
 	out.StepId = ids.ForStep(fsm.CallID(v, v.MustRun(t.Run)), x.Name, x.Count)

@@ -152,6 +152,7 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 				}},
 			}}))},
 			{feature.ForgottenSteps, errorOf(a.ForgetStep(ctx, &limpetv1.ForgetStepRequest{Name: "n", Space: "chat", Key: "17", Timer: "t"}))},
+			{feature.ContinuedCalls, errorOf(a.ForgetStep(ctx, &limpetv1.ForgetStepRequest{Call: tokenID, Space: "chat", Key: "17", Timer: "t"}))},
 			{feature.TimerOnlyMethods, putClass(&limpetv1.ClassOptions{Stored: true, TimerOnly: true})},
 			{feature.Tickets, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateTicket(ctx, &limpetv1.CreateTicketRequest{Space: "chat", Key: "17", User: "ada", Watch: true}))},
 			{feature.Ports, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateUrl(ctx, &limpetv1.CreateUrlRequest{Space: "chat", Key: "17", Port: "web", User: "ada"}))},

@@ -101,6 +101,9 @@ const ProblemCallsHeld = "CALLS_HELD"
 // HookChildKeyPrefix begins the child key of each call that a hook makes. No later attempt asks for such a call.
 const HookChildKeyPrefix = "hook-"
 
+// KeptErrorLabel is the label in [StepInfo] of an error that all later attempts get again.
+const KeptErrorLabel = "later attempts get this again"
+
 // MaxNoteBytes limits the note of a key.
 const MaxNoteBytes = 64 << 10
 

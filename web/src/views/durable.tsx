@@ -48,7 +48,7 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
         {s.status === 'CANCELLED' && <span class="muted">, was cancelled, and the method has gone on</span>}
         {s.status === 'CALL_FAILED' && <span class="muted">, has failed, and the method has gone on</span>}
         {s.status === 'UNSTORABLE' && <span class="muted">, has returned a result that can’t be stored</span>}
-        {s.stepId && s.label && <code class="result">ID {s.stepId}</code>}
+        {s.stepId && s.label && s.status !== 'RAISED' && s.status !== 'CANCELLED' && <code class="result">ID {s.stepId}</code>}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}
         {s.status === 'WITHDRAWN' && <span class="muted">, failed and is taken again</span>}
         {s.error && <pre>{errorText(s.error)}</pre>}
