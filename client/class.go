@@ -387,10 +387,10 @@ func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T,
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
 		// The call may have been queued before the method got the option, or an older worker has registered the class again.
-		if m.isTimerOnly && timerCallID(ctx) == "" {
+		if m.isTimerOnly && !isTimerCall(taskOf(ctx)) {
 			return callOutput{}, NonRetryable(fmt.Errorf("%s.%s has WithTimerOnly: only the timers of its key can call this method", c.name, name))
 		}
-		in, err := decodeArgument[In](call, timerCallID(ctx) != "")
+		in, err := decodeArgument[In](call, isTimerCall(taskOf(ctx)))
 		if err != nil {
 			return callOutput{}, badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)}
 		}

@@ -61,6 +61,7 @@ func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...R
 	out, err := call.Result(ctx)
 	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == CodeCircle && failed.RunID == call.RunID() {
 		err = errors.Join(err, call.Cancel(ctx)) // the call must not run after its caller has failed
+		call.child.handOver(ctx, failed)
 	}
 	return out, err
 }
@@ -171,6 +172,7 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 	if err := errors.Join(m.problem, cmp.Or(checkKey(key), err)); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
 	}
+	var child *childCall
 	if parent := parentOf(ctx); parent != nil && parent.durable != nil {
 		hints = nil // a step must have the same input in every attempt, also after an upgrade
 	} else if parent != nil {
@@ -180,6 +182,10 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 		}
 		childKey := parent.classCalls.nextKey(m.workflow.request.GetName(), key, identity)
 		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
+		if parent.scope != nil && !parent.scope.isHook {
+			child = &childCall{caller: parent, title: m.class + "/" + key + " " + m.name}
+			opts = append(opts, func(t *runOptions) { t.child = child })
+		}
 	}
 	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument, Hints: hints}, opts)
 	if status.Code(err) == codes.ResourceExhausted && len(argument) > alwaysAcceptedReport { // gRPC can refuse the size before a node can explain it
@@ -188,7 +194,10 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 	if err != nil {
 		return nil, err
 	}
-	return &Call[Out]{run: run, class: m.class, workflow: m.workflow.request.GetName(), key: key}, nil
+	if child != nil {
+		child.runID = run.id
+	}
+	return &Call[Out]{run: run, child: child, class: m.class, workflow: m.workflow.request.GetName(), key: key}, nil
 }
 
 func checkKey(key string) error {
@@ -222,12 +231,16 @@ func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
 	if c.stepID != "" {
 		return fmt.Sprintf("%s-%d-%s", c.stepID, c.counts[hash]-1, hash)
 	}
+	if c.prefix != "" {
+		return fmt.Sprintf("%s%s-%d", limpetv1.HookChildKeyPrefix, hash, c.counts[hash])
+	}
 	return fmt.Sprintf("%s-%d", hash, c.counts[hash])
 }
 
 // Call is a call of a method that was started.
 type Call[Out any] struct {
 	run                  *RunRef
+	child                *childCall // nil unless a method has started the call
 	class, workflow, key string
 	skipsDeadAttempts    bool
 }
@@ -240,6 +253,9 @@ func (c *Call[Out]) Cancel(ctx context.Context) error { return c.run.client.Canc
 
 // Result waits until the call has ended, and returns the result of the method. It returns a [*RunError] if the call has
 // failed or was cancelled. If ctx ends first, the call continues.
+//
+// Once a method has begun a step or a call after such a failure, its later attempts get the same failure. Otherwise, a retry of the
+// method continues the failed call, with its stored steps.
 func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 	if err := refuseOwnKey(ctx, c.class, c.key); err != nil {
 		return out, fmt.Errorf("limpet: wait for run %s: %w", c.run.id, err)
@@ -248,12 +264,15 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 	defer done()
 	res, err := c.run.Result(wait)
 	if failed := c.failureIn(err); failed != nil {
-		return out, c.run.client.describeFailure(ctx, failed)
+		failed = c.run.client.describeFailure(ctx, failed, c.child != nil && c.child.isFound)
+		c.child.handOver(ctx, failed)
+		return out, failed
 	}
 	if err != nil {
 		return out, err
 	}
 	for task := range res.Outputs { // the run has one task, whose name depends on the language
+		c.child.handOver(ctx, nil)
 		var result callOutput
 		if err := res.Into(task, &result); err != nil {
 			return out, err
@@ -263,7 +282,9 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 		}
 		return out, nil
 	}
-	return out, &RunError{RunID: c.run.id, Message: "the call was cancelled", Code: CodeCancelled}
+	cancelled := &RunError{RunID: c.run.id, Message: "the call was cancelled", Code: CodeCancelled}
+	c.child.handOver(ctx, cancelled)
+	return out, cancelled
 }
 
 // InstanceInfo describes the instance that a call has met. It is zero if no worker has got the call.

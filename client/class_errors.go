@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/text/input"
@@ -42,6 +44,9 @@ const (
 	CodeNotRecorded = taskerror.NotRecorded
 	// CodeStepInterrupted means that the method has returned a [StepInterruptedError].
 	CodeStepInterrupted = taskerror.StepInterrupted
+	// CodeStepRefused means that a step or a call was refused, because it could repeat an effect; see [Step] and [AtMostOnce]. The
+	// call fails with this code even if its method ignores the error.
+	CodeStepRefused = taskerror.OwnPrefix + "step_refused"
 	// CodeCrash stands for all other errors.
 	CodeCrash = taskerror.Crash
 )
@@ -64,9 +69,10 @@ func (e *AppError) Error() string { return e.Message }
 
 // StateError means that the state of a stored class doesn't fit its type or can't be stored, or that a shared method has tried
 // to change it, or that a call publishes too much. [Step] returns it if the result can't be stored or no longer fits its type, or
-// if a limit for steps is exceeded. A [StoredList] returns it for the same problems with its items. It ends a call without a retry.
+// if a limit for steps is exceeded, or if the step is refused. A [StoredList] returns it for the same problems with its items. It
+// ends a call without a retry.
 type StateError struct {
-	// Code is [CodeBadState] or [CodeStateLimit].
+	// Code is [CodeBadState], [CodeStateLimit] or [CodeStepRefused].
 	Code string
 	// Message names the key and the field.
 	Message string
@@ -124,11 +130,15 @@ func methodErrorText(err error) string {
 	}
 	if state, ok := errors.AsType[*StateError](err); ok {
 		code = CodeBadState
-		if state.Code == CodeStateLimit {
-			code = CodeStateLimit
+		if state.Code == CodeStateLimit || state.Code == CodeStepRefused {
+			code = state.Code
 		}
 	}
-	return taskerror.Mark(code, input.Cut(input.Clean(message), maxMarkedBytes), input.Cut(input.Clean(stack), maxMarkedBytes))
+	message = input.Cut(input.Clean(message), maxMarkedBytes)
+	if noted, ok := errors.AsType[notedError](err); ok {
+		message = noted.appendTo(message)
+	}
+	return taskerror.Mark(code, message, input.Cut(input.Clean(stack), maxMarkedBytes))
 }
 
 // guessFailure returns the code and the message in the error of a call, for the cases in which no node can describe it.
@@ -149,8 +159,9 @@ func guessFailure(text string) RunError {
 	return out
 }
 
-// describeFailure sets the code of a call's error, and removes the stack trace from its message.
-func (c *Client) describeFailure(ctx context.Context, failed *RunError) *RunError {
+// describeFailure sets the code of a call's error, and removes the stack trace from its message. isFound is true if an earlier
+// attempt of the caller has made the call, which the cluster may have deleted since.
+func (c *Client) describeFailure(ctx context.Context, failed *RunError, isFound bool) *RunError {
 	guessed := guessFailure(failed.Message)
 	out := &RunError{RunID: failed.RunID, Task: failed.Task, Message: guessed.Message, Code: guessed.Code}
 	if taskerror.IsMarked(failed.Message) {
@@ -160,6 +171,8 @@ func (c *Client) describeFailure(ctx context.Context, failed *RunError) *RunErro
 	defer cancel()
 	if run, err := c.getCall(ctx, failed.RunID); err == nil && run.GetCode() != "" {
 		out.Code, out.Message, out.HasCompleted = run.GetCode(), run.GetError(), run.GetStatus() == "COMPLETED"
+	} else if isFound && status.Code(err) == codes.NotFound {
+		out.Code, out.Message = CodeNotRecorded, "an earlier attempt has made this call, and the cluster no longer has its outcome"
 	}
 	return out
 }

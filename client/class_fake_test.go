@@ -65,31 +65,32 @@ func (b *scriptBed) setTimer(key string, method *limpet.Method[string, struct{}]
 	b.lines = nil
 }
 
-func TestFailedCallStartsAnewOnlyAfterAFailedAttempt(t *testing.T) {
+func TestFailedCallIsContinuedOnlyAfterAFailedAttempt(t *testing.T) {
 	for want, isKilled := range map[string]bool{"order, card, order": true, "order, card, order, card": false} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			b := newScriptBed(t)
 			b.on("card", failStep)
 			b.on("order", func(ctx limpet.Context) error {
 				wantCode(t, callScript(ctx, b.plain, "card"), limpet.CodeCrash)
-				return errors.Join(new(journal).step(ctx, "wallet", nil), failFirstAttempt(ctx))
+				if isKilled && ctx.RetryCount() == 0 {
+					b.cluster.KillWorkerBeforeNextResult()
+					return nil
+				}
+				return failFirstAttempt(ctx)
 			})
-			if isKilled {
-				b.cluster.KillWorkerAfterStep("wallet")
-			}
 			wantNoError(t, callScript(t.Context(), b.retried, "order"))
 			b.want(t, want)
 		})
 	}
 }
 
-func TestFailedCallWithAtMostOnceWorkBelowItDoesNotStartAnew(t *testing.T) {
+func TestContinuedCallRepeatsOnlyAFailedAtMostOnceMethod(t *testing.T) {
 	for name, c := range map[string]struct {
 		isMethodOnce bool
 		wallet       func(limpet.Context) error
 		wantPayments int
 	}{
-		"ordinary step":    {false, func(ctx limpet.Context) error { return new(journal).step(ctx, "pay", nil) }, 2},
+		"ordinary step":    {false, func(ctx limpet.Context) error { return new(journal).step(ctx, "pay", nil) }, 1},
 		"step":             {false, func(ctx limpet.Context) error { return new(journal).step(ctx, "pay", nil, limpet.AtMostOnce()) }, 1},
 		"completed method": {true, func(limpet.Context) error { return nil }, 1},
 		"timed out method": {true, func(ctx limpet.Context) error { <-ctx.Done(); return ctx.Err() }, 1},
@@ -111,7 +112,7 @@ func TestFailedCallWithAtMostOnceWorkBelowItDoesNotStartAnew(t *testing.T) {
 	}
 }
 
-func TestTriesOfATimerFindTheCallsInsideAStep(t *testing.T) {
+func TestTriesOfATimerFindItsCalls(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newScriptBed(t)
 		b.on("failing", failStep)
@@ -122,7 +123,7 @@ func TestTriesOfATimerFindTheCallsInsideAStep(t *testing.T) {
 		})
 		b.setTimer("k", b.plain, time.Second, "try")
 		b.cluster.Advance(3 * time.Second)
-		b.want(t, "try, outside, wallet, read, failing, try, outside, read, failing")
+		b.want(t, "try, outside, wallet, read, failing, try, read, failing")
 	})
 }
 
@@ -250,7 +251,7 @@ func TestCallThatFailsInThePauseOfItsParentStartsAnew(t *testing.T) {
 	})
 }
 
-func TestNextTryOfATimerKeepsACallThatHasBecomeSpentButNoSharedCall(t *testing.T) {
+func TestNextTryOfATimerContinuesAFailedCallButKeepsNoSharedCall(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newScriptBed(t)
 		mayPay, mayRead := make(chan struct{}), make(chan struct{})
@@ -275,8 +276,8 @@ func TestNextTryOfATimerKeepsACallThatHasBecomeSpentButNoSharedCall(t *testing.T
 		synctest.Wait()
 		b.cluster.Advance(2 * time.Second)
 		close(mayRead)
-		if synctest.Wait(); strings.Count(b.String(), "refund") != 1 || strings.Count(b.String(), "read") != 2 {
-			t.Errorf("got the calls %s, want one refund and two reads", b)
+		if synctest.Wait(); strings.Count(b.String(), "wallet") != 1 || strings.Count(b.String(), "read") != 2 {
+			t.Errorf("got the calls %s, want one call of the wallet and two reads", b)
 		}
 	})
 }

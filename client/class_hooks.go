@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/uuid"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 )
 
@@ -28,7 +29,7 @@ type classScope struct {
 	call       *storedCall                 // nil except in the ordinary methods of stored classes
 	shared     *sharedCall                 // nil except in shared methods
 	hookLists  *hookLists                  // nil except in the hooks of classes with lists
-	steps      atomic.Pointer[methodSteps] // nil before the first step
+	steps      atomic.Pointer[methodSteps] // nil until a step or a call needs it
 }
 
 // load creates an instance. state is nil unless the class is stored.
@@ -112,17 +113,11 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 		return err
 	})
 	steps := task.scope.steps.Load()
-	if steps == nil && err == nil && hasStoredSteps(task) {
+	if steps == nil && err == nil && announces(task, limpetv1.MetadataPinSteps) {
 		steps = methodStepsOf(task)
 	}
 	if steps != nil {
-		steps.endScope(&steps.method, err != nil)
-		if err == nil && steps.wasCancelled.Load() {
-			err = steps.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
-		}
-		if err == nil {
-			steps.reportUnused()
-		}
+		err = steps.endMethod(err)
 	}
 	if err == nil {
 		err = task.endText()

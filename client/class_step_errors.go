@@ -8,6 +8,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
 	"reflect"
 	"slices"
 	"strconv"
@@ -18,11 +21,10 @@ import (
 	"github.com/limpet-dev/limpet/internal/text/input"
 )
 
-// This file stores the error of a step as JSON, and rebuilds it in a later attempt.
+// This file stores the error of a step as JSON, and makes the copy that each attempt gets.
 //
-// A copy is exact if its message is the same, and [errors.Is] and [errors.As] find the same errors in it. That is possible for the
-// errors of this package and of package context, and for errors that are only a message. Errors of other types are never copied,
-// because their fields can contain requests with API keys.
+// The copy has the message of the original, and [errors.Is] finds the same errors in it. [errors.As] finds only the errors of this
+// package. The fields of other errors are never stored, because they can contain requests with API keys.
 
 // maxChainLength limits the errors that a stored error can wrap.
 const maxChainLength = 100
@@ -34,6 +36,49 @@ const maxStepErrorBytes = 32 << 10
 var ErrStepInterrupted = errors.New("limpet: the step was interrupted")
 
 var errStepAfterMethod = errors.New("limpet: the method has returned, so its step is discarded: wait for all steps before the method returns")
+
+// errStepPanicked is the stored error of a function that has panicked.
+var errStepPanicked = errors.New("limpet: the function of the step has panicked")
+
+func isPanicOfStep(err error) bool {
+	return err == errStepPanicked //nolint:errorlint // a function that returns the copy of a panic hasn't panicked
+}
+
+// StepError is the copy of the error of a step's function. Each attempt gets such a copy, also the first one, so that all attempts
+// take the same path. The worker logs the original.
+//
+// [errors.Is] finds each error that the original has wrapped, by its type and its message, and the errors of the packages context,
+// os and io/fs. [errors.As] finds only the errors of this package, such as [AppError] and [RunError]. So inspect other errors inside
+// the function, and return a value, an AppError, or an error that wraps one of your variables.
+type StepError struct {
+	// Type is the type of the original, such as "*url.Error". Wrappers from the packages errors and fmt are skipped.
+	Type string
+	// Message is the message of the original, up to 32 KiB. The URL of a [url.Error] lacks its query, which can contain an API key.
+	Message string
+
+	wrapped []error
+	// chain and lostTypes are the fields of [wrappedError].
+	chain, lostTypes []string
+	// explainLoss is called with a type that errors.As would have found in the original.
+	explainLoss func(name string)
+}
+
+// Error returns the message.
+func (e *StepError) Error() string { return e.Message }
+
+// Unwrap returns copies of the errors of this package that the original has wrapped.
+func (e *StepError) Unwrap() []error { return e.wrapped }
+
+// Is reports whether the original has contained an error with the type and the message of target.
+func (e *StepError) Is(target error) bool { return slices.Contains(e.chain, fingerprint(target)) }
+
+// As returns false. It logs a warning if the original has contained the type of target, because the method expects to find it.
+func (e *StepError) As(target any) bool {
+	if t := reflect.TypeOf(target); t != nil && t.Kind() == reflect.Pointer && slices.Contains(e.lostTypes, t.Elem().String()) {
+		e.explainLoss(t.Elem().String())
+	}
+	return false
+}
 
 // StepInterruptedError means that the function of a step with [AtMostOnce] has begun, but has left no outcome. It may have taken
 // effect. If the method returns this error, the call fails with [CodeStepInterrupted], and isn't retried.
@@ -65,9 +110,6 @@ type storedError struct {
 	Items json.RawMessage `json:"items,omitempty"`
 }
 
-// lackOfItems describes the copy of an error whose items exceed a limit.
-const lackOfItems = "the items before the error, which are too large"
-
 // withItems adds a JSON array, unless it is "", to the JSON of a [storedError]. encoding/json would escape the items again.
 func withItems(value, items string) string {
 	if items == "" {
@@ -88,8 +130,13 @@ type wrappedError struct {
 	InterruptedTitle string `json:"interrupted_title,omitempty"`
 	// Is contains keys of sentinelErrors.
 	Is []string `json:"is,omitempty"`
-	// Chain contains the fingerprints of the error and of all errors that it wraps, if they have one.
+	// Chain contains the fingerprints of the error and of all errors that it wraps.
 	Chain []string `json:"chain,omitempty"`
+	// LostTypes contains the types in the chain that a copy lacks.
+	LostTypes []string `json:"lost_types,omitempty"`
+	// LacksCode is true for an AppError with an empty code. IsPanic is true if the function has panicked.
+	LacksCode bool `json:"lacks_code,omitempty"`
+	IsPanic   bool `json:"panic,omitempty"`
 	// Counters is nil for a step that runs at most once.
 	Counters *childCounters `json:"counters,omitempty"`
 }
@@ -100,13 +147,16 @@ func sentinelErrors() map[string]error {
 		"context_canceled": context.Canceled, "deadline_exceeded": context.DeadlineExceeded, "cancelled": ErrCancelled,
 		"superseded": ErrSuperseded, "evicted": ErrEvicted, "stopped": ErrStopped, "fenced": ErrFenced, "unsaved_keys": ErrUnsavedKeys,
 		"instance_closing": ErrInstanceClosing, "own_key": ErrOwnKey, "step_interrupted": ErrStepInterrupted,
+		// The errors of system calls match these with a method Is, and don't wrap them.
+		"not_exist": fs.ErrNotExist, "exist": fs.ErrExist, "permission": fs.ErrPermission, "unsupported": errors.ErrUnsupported,
+		"io_deadline_exceeded": os.ErrDeadlineExceeded,
 	}
 }
 
-// fingerprint returns a hash of the type and the content of an error, or "" if a copy can't stand for an error of this type. A
-// variable such as [io.EOF] has another address in each process, so the copy must recognize it by its content.
+// fingerprint returns a hash of the type and the content of an error, or "" for a nil pointer. A variable such as [io.EOF] has
+// another address in each process, so the copy must recognize it by its content.
 func fingerprint(err error) string {
-	if v := reflect.ValueOf(err); v.Kind() == reflect.Pointer && v.IsNil() {
+	if v := reflect.ValueOf(err); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return ""
 	}
 	var code string
@@ -117,71 +167,84 @@ func fingerprint(err error) string {
 		code = err.Code
 	case *RunError:
 		code = err.Code
-	case *StepInterruptedError, permanentError, delayedError:
-	default:
-		t := reflect.TypeOf(err)
-		isPlain := t.Kind() == reflect.Pointer && slices.Contains([]string{"errors", "fmt"}, t.Elem().PkgPath())
-		if !isPlain && t != reflect.TypeOf(context.DeadlineExceeded) {
-			return ""
-		}
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%T %q %s", err, code, err.Error()))
 	return hex.EncodeToString(sum[:16])
 }
 
-// describeChain returns the fingerprints of an error and of the errors that it wraps, and the parts that a copy would lack.
-func describeChain(root error) (chain, lacks []string) {
-	for pending, visited := []error{root}, 0; len(pending) > 0; pending, visited = pending[1:], visited+1 {
-		if visited == maxChainLength {
-			return chain, append(lacks, fmt.Sprintf("the wrapped errors after the first %d", maxChainLength))
-		}
+// isLostType reports whether a copy lacks something that a method could read from an error of this type.
+func isLostType(err error) bool {
+	t := reflect.TypeOf(err)
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return !slices.Contains([]string{"errors", "fmt", "context", reflect.TypeFor[StepError]().PkgPath()}, t.PkgPath())
+}
+
+// errorChain describes an error and the errors that it wraps.
+type errorChain struct {
+	fingerprints, lostTypes []string
+	// queries contains the queries of URLs, with their question marks.
+	queries []string
+}
+
+func describeChain(root error) (c errorChain) {
+	for pending, visited := []error{root}, 0; len(pending) > 0 && visited < maxChainLength; pending, visited = pending[1:], visited+1 {
 		switch err := pending[0].(type) { //nolint:errorlint // this loop walks through the chain
 		case nil:
 			continue
-		case *rebuiltError: // a function can return the copy that another step has returned
-			chain = append(chain, err.chain...)
+		case *StepError: // a function can return the copy that another step has returned
+			c.fingerprints, c.lostTypes = append(c.fingerprints, err.chain...), append(c.lostTypes, err.lostTypes...)
 			continue
+		case *url.Error:
+			if _, query, _ := strings.Cut(err.URL, "?"); query != "" {
+				c.queries = append(c.queries, "?"+strings.TrimSuffix(strconv.Quote(query)[1:], `"`))
+			}
+			pending = append(pending, err.Err)
 		case interface{ Unwrap() error }:
 			pending = append(pending, err.Unwrap())
 		case interface{ Unwrap() []error }:
 			pending = append(pending, err.Unwrap()...)
 		}
 		if hash := fingerprint(pending[0]); hash != "" {
-			chain = append(chain, hash)
-		} else {
-			lacks = append(lacks, fmt.Sprintf("the type %T", pending[0]))
+			c.fingerprints = append(c.fingerprints, hash)
+		}
+		if name := fmt.Sprintf("%T", pending[0]); isLostType(pending[0]) && !slices.Contains(c.lostTypes, name) {
+			c.lostTypes = append(c.lostTypes, name)
 		}
 	}
-	return chain, lacks
+	return c
 }
 
-// encodeStepError returns the text for people, and the JSON for readStoredError. lacks names the parts that the copy will lack, and
-// is "" if the copy is exact. counters can be nil.
-func encodeStepError(err error, counters *childCounters) (text, value, lacks string) {
+// encodeStepError returns the text for people, and the JSON for readStoredError. counters can be nil.
+func encodeStepError(err error, counters *childCounters) (text, value string) {
 	const maxTextBytes = 4 << 10 // nodes keep no more
 	defer func() {
 		if recover() != nil { // the methods of a nil pointer can panic, and the step must still return its error
-			text, value, _ = encodeStepError(fmt.Errorf("an error of the type %T can't be read", err), counters)
-			lacks = "all parts of the error"
+			text, value = encodeStepError(fmt.Errorf("an error of the type %T can't be read", err), counters)
 		}
 	}()
-	chain, missing := describeChain(err)
+	chain := describeChain(err)
 	shorten := func(message string) string {
-		short := input.Cut(input.Clean(message), maxStepErrorBytes)
-		if short != message {
-			missing = append(missing, fmt.Sprintf("a part of its message, which must be UTF-8 text of up to %d bytes", maxStepErrorBytes))
+		for _, query := range chain.queries {
+			message = strings.ReplaceAll(message, query, "")
 		}
-		return short
+		return input.Cut(input.Clean(message), maxStepErrorBytes)
 	}
 	text = shorten(err.Error())
-	stored := storedError{Message: text, IsFinal: isFinalMethodError(err), Type: fmt.Sprintf("%T", err), Go: wrappedError{Chain: chain, Counters: counters}}
+	stored := storedError{Message: text, IsFinal: isFinalMethodError(err), Type: fmt.Sprintf("%T", err), Go: wrappedError{
+		Chain: chain.fingerprints, LostTypes: chain.lostTypes, Counters: counters, IsPanic: isPanicOfStep(err),
+	}}
+	if inner, ok := errors.AsType[*StepError](err); len(chain.lostTypes) > 0 {
+		stored.Type = chain.lostTypes[0]
+	} else if ok {
+		stored.Type = inner.Type
+	}
 	if app, ok := errors.AsType[*AppError](err); ok {
 		if stored.Code, stored.Message = shorten(app.Code), shorten(app.Message); stored.Message != text {
 			stored.Go.Text = text
 		}
-		if app.Code == "" {
-			missing = append(missing, "an AppError without a code")
-		}
+		stored.Go.LacksCode = app.Code == ""
 	}
 	if state, ok := errors.AsType[*StateError](err); ok {
 		stored.Go.State = &StateError{state.Code, shorten(state.Message)}
@@ -203,25 +266,16 @@ func encodeStepError(err error, counters *childCounters) (text, value, lacks str
 	}
 	slices.Sort(stored.Go.Is)
 	encoded, _ := json.Marshal(stored) //nolint:errchkjson,musttag // it has only texts and numbers, and the fields of public errors never change
-	slices.Sort(missing)
-	return input.Cut(text, maxTextBytes), string(encoded), strings.Join(slices.Compact(missing), " and ")
+	return input.Cut(text, maxTextBytes), string(encoded)
 }
 
-// rebuiltError is the error of a step from an earlier attempt.
-type rebuiltError struct {
-	message string
-	wrapped []error
-	chain   []string
+// logOriginalError writes the error of a function into the worker's log, because the method gets only its copy.
+func (s *methodSteps) logOriginalError(step *methodStep, failure error) {
+	if s.isFirstWarning("original", step.name) {
+		s.task.worker.client.cfg.warningLogger().Warn("limpet: the step "+step.title()+" has failed",
+			"key", s.task.scope.key, "run", s.task.RunID(), "type", fmt.Sprintf("%T", failure), "error", fmt.Sprintf("%+v", failure))
+	}
 }
-
-// Error returns the message of the original error.
-func (e *rebuiltError) Error() string { return e.message }
-
-// Unwrap returns the known errors that the original error has wrapped.
-func (e *rebuiltError) Unwrap() []error { return e.wrapped }
-
-// Is reports whether the original error has contained an error with the type and the content of target.
-func (e *rebuiltError) Is(target error) bool { return slices.Contains(e.chain, fingerprint(target)) }
 
 // readStoredError decodes the error of a step, which a worker in any language may have stored.
 func readStoredError(step *limpetv1.MethodStep) storedError {
@@ -230,14 +284,19 @@ func readStoredError(step *limpetv1.MethodStep) storedError {
 	return stored
 }
 
-func (stored storedError) rebuild() error {
-	rebuilt := &rebuiltError{message: cmp.Or(stored.Go.Text, stored.Message), chain: stored.Go.Chain}
+// copyError returns the error that the method gets for a stored error.
+func (s *methodSteps) copyError(step *methodStep, stored storedError) error {
+	rebuilt := &StepError{Type: stored.Type, Message: cmp.Or(stored.Go.Text, stored.Message), chain: stored.Go.Chain, lostTypes: stored.Go.LostTypes}
+	rebuilt.explainLoss = func(name string) {
+		s.warnOnce("lost type", step.name, fmt.Sprintf("errors.As finds no %s in the error of the step %s, because each attempt gets only a copy of it. "+
+			"Inspect the error inside the function, and return a value or an AppError", name, step.title()))
+	}
 	add := func(isPresent bool, wrapped error) {
 		if isPresent {
 			rebuilt.wrapped = append(rebuilt.wrapped, wrapped)
 		}
 	}
-	add(stored.Code != "", &AppError{Code: stored.Code, Message: stored.Message})
+	add(stored.Code != "" || stored.Go.LacksCode, &AppError{Code: stored.Code, Message: stored.Message})
 	add(stored.Go.State != nil, stored.Go.State)
 	add(stored.Go.Run != nil, stored.Go.Run)
 	if e := stored.Go.Interrupted; e != nil {

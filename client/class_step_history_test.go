@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,21 +84,33 @@ func (b *stepBed) wantWarnings(want int, text string) {
 	}
 }
 
-func TestFallbackIsTakenAgainOnlyAfterALostWorker(t *testing.T) {
-	for want, isKilled := range map[string]bool{"card, wallet": true, "card, wallet, card": false} {
-		testkit.AtOnce(t, func(t *testing.T) {
-			b, ran := newStepBed(t), new(journal)
-			if isKilled {
-				b.cluster.KillWorkerAfterStep("wallet")
-			}
-			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-				if err := ran.step(ctx, "card", fmt.Errorf("card: %w", io.EOF)); !errors.Is(err, io.EOF) || err.Error() != "card: EOF" {
-					t.Errorf("got the error %v, want the card's", err)
+func TestFallbackIsTakenAgainUnlessItsStepIsIndependent(t *testing.T) {
+	independent := []limpet.StepOption{limpet.Independent()}
+	for name, c := range map[string]struct {
+		opts     []limpet.StepOption
+		isKilled bool
+		want     string
+	}{
+		"failure":             {want: "card, wallet"},
+		"kill":                {isKilled: true, want: "card, wallet"},
+		"independent failure": {opts: independent, want: "card, wallet, card"},
+		"independent kill":    {opts: independent, isKilled: true, want: "card, wallet"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b, ran := newStepBed(t), new(journal)
+				if c.isKilled {
+					b.cluster.KillWorkerAfterStep("wallet")
 				}
-				return errors.Join(ran.step(ctx, "wallet", nil), failFirstAttempt(ctx))
-			}))
-			ran.want(t, want)
-			b.wantWarnings(0, "without using")
+				wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+					if err := ran.step(ctx, "card", fmt.Errorf("card: %w", io.EOF), c.opts...); !errors.Is(err, io.EOF) || err.Error() != "card: EOF" {
+						t.Errorf("got the error %v, want the card's", err)
+					}
+					return errors.Join(ran.step(ctx, "wallet", nil), failFirstAttempt(ctx))
+				}))
+				ran.want(t, c.want)
+				b.wantWarnings(0, "without using")
+			})
 		})
 	}
 }
@@ -108,7 +121,7 @@ func TestErrorsAreStoredOnlyBeforeOtherWork(t *testing.T) {
 		b := newStepBed(t, writes.writes())
 		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
 			for _, failure := range []error{errInjected, errInjected, nil, errInjected, errInjected} {
-				_ = ran.step(ctx, "a", failure)
+				_ = ran.step(ctx, "a", failure, limpet.Retry())
 			}
 			_ = ran.step(ctx, "b", errInjected, limpet.AtMostOnce())
 			_ = ran.step(ctx, "c", errInjected)
@@ -142,7 +155,7 @@ func TestStoredErrorsComeInOrderAndKeepTheIDAndTheCallsOfTheirStep(t *testing.T)
 						<-ctx.Done()
 					}
 					return ctx.Err()
-				})
+				}, limpet.Retry())
 				if err == nil || ctx.Err() != nil {
 					return err
 				}
@@ -188,70 +201,153 @@ func TestCopyOfAnErrorMatchesItsVariables(t *testing.T) {
 	})
 }
 
-func TestErrorThatCannotBeStoredCausesOneWarning(t *testing.T) {
-	secret := &url.Error{Op: "Post", URL: "https://bank.invalid/?key=secret", Err: fs.ErrClosed}
-	for want, c := range map[string]struct {
-		failure error
-		rounds  int
-	}{
-		"lack the type *url.Error": {failure: fmt.Errorf("pay: %w", secret), rounds: 2},
-		"a part of its message":    {failure: errors.New("\xff"), rounds: 2},
-		"all parts of the error":   {failure: (*url.Error)(nil), rounds: 2},
-		"store only 1000 errors":   {failure: errInjected, rounds: limpetv1.MaxCallStepErrors + 2},
+func TestEachAttemptGetsTheSameCopyOfAnyError(t *testing.T) {
+	rich := &url.Error{Op: "Post", URL: "https://bank.invalid/pay?key=secret", Err: &fs.PathError{Op: "open", Path: "p", Err: syscall.ENOENT}}
+	for want, failure := range map[string]error{
+		`*url.Error pay: Post "https://bank.invalid/pay": open p: ` + syscall.ENOENT.Error() + " true": fmt.Errorf("pay: %w", rich),
+		"*errors.errorString a?b false":                                           errors.New("a\xffb"),
+		"*errors.errorString an error of the type *url.Error can't be read false": (*url.Error)(nil),
+		"*errors.errorString " + strings.Repeat("x", 100):                         errors.New(strings.Repeat("x", 1<<20)),
 	} {
-		testkit.AtOnce(t, func(t *testing.T) {
-			callLog, ran := new(journal), new(journal)
-			b := newStepBed(t, intercept(func(request, _ any, send func() error) error {
-				err := send()
-				if line, ok := request.(*compat.PutLogRequest); ok {
-					callLog.add("%s %s", line.GetLevel(), line.GetMessage())
+		for _, opts := range [][]limpet.StepOption{nil, {limpet.AtMostOnce()}} {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b, ran := newStepBed(t, intercept(func(request, _ any, send func() error) error {
+					if strings.Contains(fmt.Sprint(request), "secret") {
+						t.Errorf("the request %v has the query of the URL", request)
+					}
+					return send()
+				})), new(journal)
+				var got []string
+				wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+					err := ran.step(ctx, "pay", failure, opts...)
+					copied, _ := errors.AsType[*limpet.StepError](err)
+					got = append(got, fmt.Sprintf("%s %v %t", copied.Type, err, errors.Is(err, fs.ErrNotExist) && errors.Is(err, syscall.ENOENT) && errors.Is(err, rich)))
+					if _, isOriginal := errors.AsType[*url.Error](err); isOriginal {
+						t.Error("the copy wraps the original")
+					}
+					return errors.Join(ran.step(ctx, "wallet", nil), failFirstAttempt(ctx))
+				}))
+				if ran.want(t, "pay, wallet"); got[0] != got[1] || !strings.HasPrefix(strings.ReplaceAll(got[0], "\ufffd", "?"), want) {
+					t.Errorf("got %.200q, want twice %q", got, want)
 				}
-				return err
-			}))
-			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) (err error) {
-				_ = ran.step(ctx, "pay", c.failure)
-				b.wantWarnings(0, "isn't stored")
-				for range c.rounds {
-					_ = ran.step(ctx, "pay", c.failure)
-					err = errors.Join(err, ran.step(ctx, "refresh", nil))
-				}
-				return err
-			}))
-			synctest.Wait()
-			b.wantWarnings(1, want)
-			b.wantWarnings(0, "secret")
-			wantText(t, callLog.String(), `WARN limpet: the error of the step "pay" isn't stored`, want, "inside the function")
-		})
+				b.wantWarnings(1, `the step \"pay\" has failed`)
+				b.wantWarnings(2*strings.Count(want, "bank.invalid"), "errors.As finds no *url.Error")
+			})
+		}
 	}
 }
 
-func TestInexactErrorOfAnAtMostOnceStepCausesAWarningInTheFirstAttempt(t *testing.T) {
-	for failure, want := range map[error]int{&fs.PathError{Op: "open", Err: errInjected}: 1, errInjected: 0} {
-		testkit.AtOnce(t, func(t *testing.T) {
-			b, ran := newStepBed(t), new(journal)
-			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-				wantText(t, fmt.Sprint(ran.step(ctx, "pay", failure, limpet.AtMostOnce())), failure.Error())
-				b.wantWarnings(want, "this copy lacks the type *fs.PathError")
-				return failFirstAttempt(ctx)
-			}))
-			ran.want(t, "pay")
-		})
-	}
-}
-
-func TestCancelledStepStoresNoErrorAndItsFallbackCausesAWarning(t *testing.T) {
-	testkit.Within(t, time.Second, func(t *testing.T) {
-		writes := new(journal)
-		b := newStepBed(t, writes.writes())
-		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
-			ctx, cancel := context.WithTimeout(method, time.Second)
-			defer cancel()
-			_ = do(ctx, "card", func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
-			b.wantWarnings(0, "limpet:")
-			return new(journal).step(method, "wallet", nil)
+func TestLogHasOnlySomeOriginalErrors(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newStepBed(t)
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			for i := range 100 {
+				_ = new(journal).step(ctx, strconv.Itoa(i/2), errInjected, limpet.Retry())
+			}
+			return nil
 		}))
-		writes.want(t, "wallet 1 DONE #2")
-		b.wantWarnings(1, "isn't stored, because the step's context had ended")
+		b.wantWarnings(20, "has failed")
+	})
+}
+
+func TestErrorOfAnEarlierReleaseIsReadAndForgottenAfterAFailure(t *testing.T) {
+	const stored = `{"message":"EOF","final":false,"type":"*errors.errorString","go":{"chain":["a51ef629b4f8983216b31cc2cd4881af"],"counters":{"next_index":1073741824}}}`
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, ran := newStepBed(t, intercept(func(request, _ any, send func() error) error {
+			if r, ok := request.(*limpetv1.PutStepRequest); ok && r.GetStep().GetStatus() == limpetv1.MethodStep_RAISED {
+				r.Step.Value, r.Step.IsKept = stored, false
+			}
+			return send()
+		})), new(journal)
+		b.cluster.KillWorkerAfterStep("wallet")
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			ran.add("%t", errors.Is(ran.step(ctx, "card", errInjected), io.EOF))
+			return errors.Join(ran.step(ctx, "wallet", nil), errorIf(ctx.RetryCount() == 1))
+		}))
+		ran.want(t, "card, false, wallet, true, card, false")
+	})
+}
+
+func TestFallbackAfterAPanicIsTakenAgain(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, ran := newStepBed(t), new(journal)
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			func() {
+				defer func() { ran.add("%t", recover() != nil) }()
+				_ = do(ctx, "card", func(context.Context) error { ran.add("card"); panic(errInjected) })
+			}()
+			return errors.Join(ran.step(ctx, "wallet", nil), failFirstAttempt(ctx))
+		}))
+		ran.want(t, "card, true, wallet, true")
+	})
+}
+
+// callLog returns an option that records the lines of the calls' logs.
+func (j *journal) callLog() limpet.Option {
+	return intercept(func(request, _ any, send func() error) error {
+		if line, ok := request.(*compat.PutLogRequest); ok {
+			j.add("%s", line.GetMessage())
+		}
+		return send()
+	})
+}
+
+func TestCancelledStepWaitsForItsCancellationInLaterAttempts(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts  []limpet.StepOption
+		delay time.Duration
+		want  string
+	}{
+		"ordinary":       {want: "card, gave up after 1s, wallet, gave up after 1s"},
+		"at most once":   {opts: []limpet.StepOption{limpet.AtMostOnce()}, want: "card, gave up after 1s, wallet, gave up after 1s"},
+		"independent":    {opts: []limpet.StepOption{limpet.Independent()}, want: "card, gave up after 1s, wallet, card, gave up after 1s"},
+		"before its run": {delay: 2 * time.Second, want: "context deadline exceeded after 2s, wallet, context deadline exceeded after 1s"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, 3*time.Second, func(t *testing.T) {
+				b, ran := newStepBed(t), new(journal)
+				wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
+					began := time.Now()
+					ctx, cancel := context.WithTimeout(method, time.Second)
+					defer cancel()
+					_ = do(ctx, "plan", func(context.Context) error { time.Sleep(c.delay); return nil })
+					err := do(ctx, "card", func(ctx context.Context) error { ran.add("card"); <-ctx.Done(); return errors.New("gave up") }, c.opts...)
+					ran.add("%v after %v", err, time.Since(began))
+					return errors.Join(ran.step(method, "wallet", nil), failFirstAttempt(method))
+				}))
+				ran.want(t, c.want)
+			})
+		})
+	}
+}
+
+func TestStoredResultIsReturnedAfterTheEndOfTheContext(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newStepBed(t)
+		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
+			ctx, cancel := context.WithCancel(method)
+			defer cancel()
+			if method.RetryCount() > 0 {
+				cancel()
+			}
+			_, err := limpet.Step(ctx, "card", b.draw)
+			return errors.Join(err, failFirstAttempt(method))
+		}))
+	})
+}
+
+func TestLogExplainsAStepThatIsNotCancelledAgain(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		log := new(journal)
+		b := newStepBed(t, log.callLog())
+		wantCode(t, b.call(func(method limpet.Context, _ *stepper) error {
+			ctx, cancel := context.WithCancel(method)
+			defer cancel()
+			_ = do(ctx, "card", func(context.Context) error { cancel(); return errInjected })
+			return errors.Join(new(journal).step(method, "wallet", nil), errInjected)
+		}), limpet.CodeTimeout)
+		synctest.Wait()
+		wantText(t, log.String(), "waits until it is cancelled again", "has ended while the step \"card\" was waiting", "limpet step forget 'card' --run ")
 	})
 }
 
@@ -366,23 +462,6 @@ func TestUnusedStepsAreReportedBeforeTheCompletion(t *testing.T) {
 				got.want(t, c.want)
 				b.wantWarnings(strings.Count(c.want, "unstorable"), `\"unstorable\". It has taken another path`)
 			})
-		})
-	}
-}
-
-func TestCallWithTheContextOfAFailedStepCausesOneWarning(t *testing.T) {
-	for warnings, failure := range []error{nil, errInjected} {
-		testkit.AtOnce(t, func(t *testing.T) {
-			b := newStepBed(t)
-			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-				jobs := make(chan context.Context, 1)
-				_ = do(ctx, "pay", func(ctx context.Context) error { jobs <- ctx; return failure })
-				job := <-jobs
-				_, first := b.method.Call(job, "wallet", struct{}{})
-				_, second := b.method.Call(job, "wallet", struct{}{})
-				return errors.Join(first, second)
-			}))
-			b.wantWarnings(warnings, "after its function has failed")
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -17,29 +20,48 @@ import (
 // Nodes store an inner step like any other, under a name that begins with its outer steps; see [limpetv1.InnerStepName]. Each run
 // of an outer function counts its names from 1, and so finds the inner steps of earlier runs, also within one attempt.
 
-var errStepAfterOuterStep = errors.New("limpet: the function of the outer step has returned, so its inner step has outlived it and is discarded: " +
-	"wait for all inner steps before the function returns")
+var errStepAfterOuterStep = errors.New("limpet: the function of the step has returned, so no further step or call can use its context")
 
 // stepScope counts the steps of a method, or of one run of a step's function. The mutex of the steps protects its maps and flags.
 type stepScope struct {
 	owner *runningStep // nil for the method
 	// next contains, by own name, the step that the name identifies now.
-	next    map[string]*methodStep
-	running map[*methodStep]reservation
+	next map[string]*methodStep
+	// running contains the reserved steps, with channels that are closed when they are released.
+	running map[*methodStep]chan struct{}
+	// failed contains the own names whose latest step has failed. The value is true if the name can't be used again.
+	failed map[string]bool
+	// lastErrors contains the order of the latest error that each step has returned in this scope.
+	lastErrors map[*methodStep]int64
+	// unseenFailure is the error of a yielding step whose loop was left. It becomes the error of the method or the function.
+	unseenFailure error
 	// isClosed is true once the scope refuses further steps. hasEnded is true once it no longer waits for its running steps.
 	isClosed, hasEnded bool
+	// hasFailed is true if the function has ended without a result.
+	hasFailed bool
 }
 
-// reservation describes an unfinished call of Step.
-type reservation struct {
-	contextErr func() error // the method Err of the step's context
-	released   chan struct{}
+// scopeOf returns the scope of a function, or the method's scope for nil.
+func (s *methodSteps) scopeOf(owner *runningStep) *stepScope {
+	if owner == nil {
+		return &s.method
+	}
+	return &owner.innerSteps
 }
 
 // stepKey identifies a step in a call. The name of an inner step contains NUL, so messages use title or String.
 type stepKey struct {
 	name  string
 	count int32
+}
+
+func (k stepKey) compare(other stepKey) int {
+	return cmp.Or(cmp.Compare(k.name, other.name), cmp.Compare(k.count, other.count))
+}
+
+// idIn returns the ID that the step has in a call.
+func (k stepKey) idIn(call uuid.UUID) uuid.UUID {
+	return uuid.NewSHA1(call, fmt.Appendf(nil, "%d:%s", k.count, k.name))
 }
 
 func (k stepKey) ownName() string {
@@ -111,27 +133,21 @@ func (step *methodStep) innerStep(key stepKey) *methodStep {
 	return step.inner[key]
 }
 
-// closedError returns the error for a step that comes too late for the scope.
+// closedError returns the error for a step that comes too late for the scope. The mutex of the steps must be locked.
 func (scope *stepScope) closedError() error {
 	if scope.owner == nil {
 		return NonRetryable(errStepAfterMethod)
 	}
-	return NonRetryable(errStepAfterOuterStep)
+	err := NonRetryable(errStepAfterOuterStep)
+	if !scope.isClosed { // the function has outlived an outer function, and can't finish its work
+		scope.owner.denial = err
+	}
+	return err
 }
 
 // isOutlived reports whether the function of the scope, or of an outer step, has ended. The mutex of the steps must be locked.
 func (scope *stepScope) isOutlived() bool {
 	return scope.owner != nil && (scope.hasEnded || scope.owner.scope.isOutlived())
-}
-
-// checkOuterSteps returns an error if the steps of a scope have outlived one of their outer functions.
-func (s *methodSteps) checkOuterSteps(scope *stepScope) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if scope.isOutlived() {
-		return scope.closedError()
-	}
-	return nil
 }
 
 // checkOpen returns an error if no further step can begin in a scope.
@@ -156,54 +172,59 @@ func (s *methodSteps) checkNesting(step *methodStep) error {
 	return nil
 }
 
-// endScope refuses further steps of a method or a function that has returned. If it has failed or its attempt is cancelled,
-// endScope lets the running steps store their outcomes, so that a retry doesn't repeat their effects. Otherwise, it logs one
-// warning if a step is running and isn't cancelled.
-func (s *methodSteps) endScope(scope *stepScope, hasFailed bool) {
+// endScope refuses further steps of a method or a function that has returned, and lets its running steps store their outcomes, so
+// that a later attempt doesn't repeat their effects. It returns the scope's unseen failure.
+func (s *methodSteps) endScope(scope *stepScope, hasFailed bool) error {
 	s.mu.Lock()
-	scope.isClosed = true
+	scope.isClosed, scope.hasFailed = true, hasFailed
 	running := maps.Clone(scope.running)
 	s.mu.Unlock()
-	if len(running) > 0 && (hasFailed || s.isCancelled()) {
+	if len(running) > 0 {
 		s.awaitSteps(running)
-	} else {
-		s.warnOfRunningStep(running)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if scope.hasEnded = true; scope.owner != nil && len(scope.next) > 0 {
-		// The outcome or the error of the outer step now contains every decision that these errors have caused.
-		maps.DeleteFunc(s.kept, func(step *methodStep, _ *keptErrors) bool { return step.isInside(scope.owner.methodStep) })
+		// No work has begun after these errors, so the outcome or the error of the outer step contains all their consequences.
+		maps.DeleteFunc(s.pending, func(step *methodStep, _ *pendingErrors) bool { return step.isInside(scope.owner.methodStep) })
 	}
+	return scope.unseenFailure
 }
 
-func (s *methodSteps) awaitSteps(running map[*methodStep]reservation) {
+func (s *methodSteps) awaitSteps(running map[*methodStep]chan struct{}) {
 	grace, cancel := context.WithTimeout(s.task.worker.reportContext, stepGrace)
 	defer cancel()
-	for _, r := range running { // even a cancelled step may be storing its outcome
+	for step, released := range running { // even a cancelled step may be storing its outcome
 		select {
-		case <-r.released:
+		case <-released:
 		case <-grace.Done():
 		}
-	}
-}
-
-func (s *methodSteps) warnOfRunningStep(running map[*methodStep]reservation) {
-	for step, r := range running {
-		switch {
-		case r.contextErr() != nil:
-			continue
-		case step.outer != nil:
-			s.warnOfOutlivedStep(step.stepKey)
+		select {
+		case <-released:
 		default:
-			s.task.worker.log.Warn("limpet: a method has returned while its step is running, so the step's outcome isn't stored; wait for the step before the method returns",
-				"step", step.name, "key", s.task.scope.key, "run", s.task.RunID())
+			s.warnOnce("outlived", step.name, fmt.Sprintf("the step %s still runs %v after its method or its outer function has returned, "+
+				"so its outcome can be lost. Wait for all steps before returning", step.title(), stepGrace))
 		}
-		return
 	}
 }
 
-func (s *methodSteps) warnOfOutlivedStep(step stepKey) {
-	s.warnOnce("outlived", step.name, fmt.Sprintf("the step %s has outlived the function of its outer step, so its outcome isn't stored. "+
-		"Wait for all inner steps before the function returns", step.title()))
+// endMethod ends the steps of a method that has returned failure or nil. It returns the error of the attempt.
+func (s *methodSteps) endMethod(failure error) error {
+	if unseen := s.endScope(&s.method, failure != nil); failure == nil {
+		failure = unseen
+	}
+	if failure == nil && s.wasCancelled.Load() {
+		failure = s.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
+	}
+	if failure == nil && s.task.Err() == nil && announces(s.task, limpetv1.MetadataPinSteps) {
+		failure = s.load(s.task)
+	}
+	if refusal := s.checkRefusal(nil); refusal != nil {
+		return refusal
+	}
+	if failure != nil {
+		return s.explainFailure(failure)
+	}
+	s.reportUnused()
+	return nil
 }

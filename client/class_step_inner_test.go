@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,7 +27,7 @@ func TestRunsOfAnOuterFunctionShareTheirInnerSteps(t *testing.T) {
 					second, _ := limpet.Step(ctx, "pay", b.draw)
 					got.add("%d %d", first, second)
 					return failure
-				})
+				}, limpet.Retry())
 			}
 			return failFirstAttempt(ctx)
 		}))
@@ -39,7 +38,7 @@ func TestRunsOfAnOuterFunctionShareTheirInnerSteps(t *testing.T) {
 }
 
 //nolint:contextcheck // the functions use other contexts on purpose
-func TestStepBelongsToItsContextAndTextToTheRunningFunction(t *testing.T) {
+func TestTextAndStepIDBelongToTheRunningFunction(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		writes := new(journal)
 		b := newStepBed(t, writes.writes())
@@ -50,16 +49,14 @@ func TestStepBelongsToItsContextAndTextToTheRunningFunction(t *testing.T) {
 					if id, _ := limpet.StepID(outer); id != stepID(method.RunID(), "1:1:outer\x00inner") {
 						t.Errorf("got the ID %s, want the ID of the inner step", id)
 					}
-					_, first := stepWithResult(method, "a", 1)
-					_, second := stepWithResult(outer, "b", 1)
-					return errors.Join(first, second, method.Stream([]byte("1")), limpet.StreamValue(outer, "2"))
+					return errors.Join(method.Stream([]byte("1")), limpet.StreamValue(outer, "2"))
 				}), method.Stream([]byte("3")))
 			}), errorIf(method.RetryCount() < 2))
 		})
 		if got, err := streamText(t.Context(), call); got != "12|123|123" || err != nil {
 			t.Errorf("got the text %q and the error %v", got, err)
 		}
-		wantText(t, writes.String(), "a 1 DONE #1, 1:outer\x00b 1 DONE #2, 1:outer\x00inner 1 DONE #3", "outer 1 DONE #4")
+		wantText(t, writes.String(), "1:outer\x00inner 1 DONE #1", "outer 1 DONE #2")
 	})
 }
 
@@ -121,15 +118,32 @@ func TestCopyOfAnInterruptionNamesTheOuterSteps(t *testing.T) {
 	})
 }
 
-func TestStoredErrorOfAnOuterStepDiscardsItsInnerErrors(t *testing.T) {
+func TestEachRunOfAnOuterFunctionGetsItsKeptInnerErrors(t *testing.T) {
+	for want, opts := range map[string][]limpet.StepOption{"card, wallet": nil, "card, wallet, card, card": {limpet.Independent()}} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b, ran := newStepBed(t), new(journal)
+			wantCode(t, b.call(func(ctx limpet.Context, _ *stepper) (err error) {
+				for range 2 - ctx.RetryCount() {
+					err = do(ctx, "tool", func(ctx context.Context) error {
+						return errors.Join(ran.step(ctx, "card", errInjected, opts...), ran.step(ctx, "wallet", nil))
+					}, append(opts, limpet.Retry())...)
+				}
+				return err
+			}), limpet.CodeCrash)
+			ran.want(t, want)
+		})
+	}
+}
+
+func TestStoredErrorOfAnOuterStepDiscardsItsIndependentInnerErrors(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b, ran := newStepBed(t), new(journal)
 		b.cluster.KillWorkerAfterStep("pause")
 		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
 			_ = do(ctx, "tool", func(ctx context.Context) error {
-				return errors.Join(ran.step(ctx, "card", errInjected), ran.step(ctx, "wallet", errInjected))
+				return errors.Join(ran.step(ctx, "card", errInjected, limpet.Independent()), ran.step(ctx, "wallet", errInjected))
 			})
-			return errors.Join(ran.step(ctx, "pause", nil), do(ctx, "tool", func(ctx context.Context) error { return ran.step(ctx, "card", nil) }))
+			return errors.Join(ran.step(ctx, "pause", nil), do(ctx, "tool", func(ctx context.Context) error { return ran.step(ctx, "card", nil) }, limpet.Retry()))
 		}))
 		ran.want(t, "card, wallet, pause, card")
 	})
@@ -161,14 +175,14 @@ func TestLaterAttemptTakesNoFallbackOfAnEarlierRunOfTheOuterFunction(t *testing.
 			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
 				pay := func(cardError error) error {
 					return do(ctx, "tool", func(tool context.Context) error {
-						if ran.step(tool, "card", cardError) == nil {
+						if ran.step(tool, "card", cardError, limpet.Independent()) == nil {
 							return nil
 						}
 						if losesFirstRun && ctx.RetryCount() == 0 {
 							return ran.step(tool, "wallet", nil)
 						}
 						return ran.step(tool, "wallet", errInjected)
-					})
+					}, limpet.Retry())
 				}
 				if losesFirstRun && ctx.RetryCount() == 1 {
 					b.cluster.KillWorkerAfterStep("card")
@@ -179,22 +193,6 @@ func TestLaterAttemptTakesNoFallbackOfAnEarlierRunOfTheOuterFunction(t *testing.
 			ran.want(t, want)
 		})
 	}
-}
-
-//nolint:contextcheck // the function uses the method's context on purpose
-func TestErrorOfAStepOfTheMethodIsStoredBeforeACallInAFunction(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		b, ran := newStepBed(t), new(journal)
-		b.cluster.KillWorkerAfterStep("tool", limpettest.BeforeStoring())
-		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
-			return do(method, "tool", func(ctx context.Context) error {
-				_ = ran.step(method, "card", errInjected)
-				_, err := b.method.Call(ctx, "other", struct{}{})
-				return err
-			})
-		}))
-		ran.want(t, "card")
-	})
 }
 
 func TestMessagesNameTheOuterSteps(t *testing.T) {
@@ -221,30 +219,20 @@ func TestMessagesNameTheOuterSteps(t *testing.T) {
 	})
 }
 
-func TestOnlyAFailedOuterFunctionWaitsForItsInnerSteps(t *testing.T) {
-	for want, failure := range map[string]error{"1:tool\x00pay 1 DONE #1": errInjected, "tool 1 DONE #1": nil} {
+func TestOuterFunctionWaitsForItsInnerSteps(t *testing.T) {
+	for want, failure := range map[string]error{"1:tool\x00pay 1 DONE #1": errInjected, "1:tool\x00pay 1 DONE #1, tool 1 DONE #2": nil} {
 		testkit.Within(t, 2*time.Second, func(t *testing.T) {
 			writes := new(journal)
 			b := newStepBed(t, writes.writes())
 			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-				var branch sync.WaitGroup
-				defer branch.Wait()
 				_ = do(ctx, "tool", func(ctx context.Context) error {
-					branch.Go(func() {
-						if err := do(ctx, "pay", func(context.Context) error { time.Sleep(time.Second); return nil }); (err == nil) != (failure != nil) {
-							t.Errorf("got the error %v after the outer error %v", err, failure)
-						}
-						_, err := limpet.Step(ctx, "pay", b.draw)
-						wantText(t, fmt.Sprint(err), "outlived")
-					})
+					go func() { _ = do(ctx, "pay", func(context.Context) error { time.Sleep(time.Second); return nil }) }()
 					synctest.Wait()
 					return failure
 				})
 				return nil
 			}))
 			writes.want(t, want)
-			b.wantRuns(0)
-			b.wantWarnings(1, "has outlived")
 		})
 	}
 }

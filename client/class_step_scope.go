@@ -6,12 +6,10 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"runtime"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/google/uuid"
 
@@ -22,7 +20,8 @@ import (
 //
 // The function gets a context of its own. But it is usually a closure, and can use the method's context by mistake, for example
 // for Stream. A later attempt would silently lose such chunks and timers. So in the goroutine of a running function, the method's
-// context stands for the function's context, and so does the context of an outer step. Only a new step takes its context literally.
+// context stands for the function's context, and so does the context of an outer step. Only a new step is refused instead,
+// because its name would depend on the goroutine.
 // Each execution of a method has its own table of goroutines, which is reached only through that method's context. So a goroutine
 // that works for several calls, as in a pool, can't mix them up.
 
@@ -40,8 +39,8 @@ type runningStep struct {
 	innerSteps stepScope
 	// text keeps the incomplete character at the end of this step's chunks, so that parallel steps can't split it.
 	text streamedText
-	// hasFailed is true once the function has returned an error.
-	hasFailed atomic.Bool
+	// denial is set if a step or a call of the function was refused. The mutex of the steps protects it.
+	denial error
 
 	mu sync.Mutex
 	// chunks contains the JSON of the recorded chunks, and chunkBytes their size in an array. lacksChunks is true if later chunks
@@ -62,7 +61,7 @@ func newRunningStep(step *methodStep) *runningStep {
 // setID derives the ID of a step from the ID of its call, and the numbers of its child runs from that ID.
 func (step *methodStep) setID(call uuid.UUID) {
 	const firstNumber, numbers = 1 << 30, 1 << 29
-	step.id = uuid.NewSHA1(call, fmt.Appendf(nil, "%d:%s", step.count, step.name))
+	step.id = step.idIn(call)
 	step.childCount.Store(firstNumber + int32(binary.BigEndian.Uint32(step.id[:])%numbers))
 	step.calls.stepID = step.id.String()
 }
@@ -120,8 +119,14 @@ func (step *methodStep) restoreCounters(call uuid.UUID, c childCounters) {
 	}
 	step.calls.mu.Lock()
 	defer step.calls.mu.Unlock()
-	step.childCount.Store(c.NextIndex)
-	step.calls.counts = c.Calls
+	// A kept error comes again in each run of its outer function, and must not take the counters back.
+	step.childCount.Store(max(step.childCount.Load(), c.NextIndex))
+	if step.calls.counts == nil {
+		step.calls.counts = map[string]int{}
+	}
+	for hash, count := range c.Calls {
+		step.calls.counts[hash] = max(step.calls.counts[hash], count)
+	}
 }
 
 // runFunction calls the function of a step, and then ends its inner steps and the record of its chunks.
@@ -132,12 +137,13 @@ func (s *methodSteps) runFunction(ctx context.Context, run *runningStep, fn step
 	task.step, task.childCount, task.classCalls = run, &run.childCount, &run.calls
 	s.mu.Lock()
 	previous := s.byGoroutine[goroutine]
-	s.byGoroutine[goroutine], run.hasInnerErrors = task, false
+	s.byGoroutine[goroutine], run.hasPassingErrors = task, false
 	s.mu.Unlock()
 	hasResult := false
 	defer func() { // also after a panic
-		s.endScope(&run.innerSteps, !hasResult)
-		run.hasFailed.Store(err != nil)
+		if unseen := s.endScope(&run.innerSteps, !hasResult); err == nil {
+			err = unseen
+		}
 		run.end()
 		s.mu.Lock()
 		defer s.mu.Unlock()

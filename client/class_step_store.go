@@ -24,15 +24,17 @@ import (
 // maxConfirmationAge is how long after a successful request the function of a step can start without another check of the attempt.
 const maxConfirmationAge = 500 * time.Millisecond
 
-// stepGrace is how long a failed or cancelled method waits for its running steps. It also limits the request for a late result.
+// stepGrace is how long a method or a function that has returned waits for its running steps. It also limits the request for a late result.
 const stepGrace = 10 * time.Second
 
-// methodSteps contains the steps of one execution of a method. The first step creates it.
+// methodSteps contains the steps of one execution of a method. The first step creates it, or a call that needs it.
 type methodSteps struct {
 	task     *taskContext  // the context of the method
 	loading  chan struct{} // locked during the load; it protects isLoaded
 	isLoaded bool
-	// storingErrors is locked while a goroutine stores the kept errors.
+	// hasEarlierWork is true if the assignment announces steps or calls of earlier attempts.
+	hasEarlierWork bool
+	// storingErrors is locked while a goroutine stores the pending errors.
 	storingErrors chan struct{}
 	// wasCancelled is true if a step has returned the cancellation of the attempt.
 	wasCancelled atomic.Bool
@@ -40,12 +42,25 @@ type methodSteps struct {
 	mu sync.Mutex
 	// stored contains the steps of earlier attempts, and the starts of this attempt. A step leaves it when its count advances.
 	stored map[stepKey]*limpetv1.MethodStep
-	// storedErrors contains the errors of earlier attempts that the method hasn't got yet, in order. kept contains the errors of
-	// this attempt that aren't stored yet. See class_step_history.go.
+	// storedErrors contains the stored errors that a step can still return, in order. pending contains the errors of this attempt
+	// that aren't stored yet. See class_step_history.go.
 	storedErrors map[stepKey][]*limpetv1.MethodStep
-	kept         map[*methodStep]*keptErrors
-	// lastOrder is the highest number of a result or an error so far.
-	lastOrder int64
+	pending      map[*methodStep]*pendingErrors
+	// lastOrder is the highest number of a result or an error so far, and loadedOrder the highest number of earlier attempts.
+	lastOrder, loadedOrder int64
+	// These fields have the calls of other keys; see class_step_calls.go. stepsByID is nil unless unaskedCalls needs it.
+	earlierCalls map[childName]*earlierCall
+	failedCalls  []*failedCall
+	stepsByID    map[string]stepKey
+	// unaskedSteps and unaskedCalls contain the at-most-once work of earlier attempts that this attempt may not have asked for.
+	// changed is nil unless new work is waiting for them. See class_step_refusal.go.
+	unaskedSteps []stepKey
+	unaskedCalls []*earlierCall
+	changed      chan struct{}
+	refusal      *StateError
+	// notedSteps and notedCalls contain the stored answers for the note of a failure; see class_step_messages.go.
+	notedSteps []stepKey
+	notedCalls []*childCall
 	// warned contains the names of the steps that have had a warning, by topic.
 	warned map[string][]string
 	// total counts the stored steps of the call, and the running steps that would add to them.
@@ -78,8 +93,12 @@ type methodStep struct {
 	scope *stepScope
 	// isNew is true while total counts the step although it isn't stored.
 	isNew bool
-	// hasInnerErrors is true if the latest run of the function has stored or repeated an error of an inner step.
-	hasInnerErrors bool
+	// hasPassingErrors is true if the latest run of the function has stored or repeated an error of an inner step that isn't kept.
+	hasPassingErrors bool
+	// lastError is the latest error with the status RAISED or CANCELLED that the step has returned. hasLastingError is true if the
+	// cluster has an error of the step that outlasts a failed attempt.
+	lastError      *limpetv1.MethodStep
+	hasLastingError bool
 	// inner contains the inner steps of all runs of the function. outcome is set once the count has advanced, for the next run of
 	// the outer function.
 	inner   map[stepKey]*methodStep
@@ -90,9 +109,10 @@ type methodStep struct {
 func methodStepsOf(task *taskContext) *methodSteps {
 	if task.scope.steps.Load() == nil {
 		task.scope.steps.CompareAndSwap(nil, &methodSteps{
-			task: task, loading: make(chan struct{}, 1), storingErrors: make(chan struct{}, 1), used: map[stepKey]bool{},
+			task: task, hasEarlierWork: hasEarlierWork(task),
+			loading: make(chan struct{}, 1), storingErrors: make(chan struct{}, 1), used: map[stepKey]bool{},
 			stored: map[stepKey]*limpetv1.MethodStep{}, replayed: map[string]bool{}, byGoroutine: map[string]*taskContext{},
-			storedErrors: map[stepKey][]*limpetv1.MethodStep{}, kept: map[*methodStep]*keptErrors{}, warned: map[string][]string{},
+			storedErrors: map[stepKey][]*limpetv1.MethodStep{}, pending: map[*methodStep]*pendingErrors{}, warned: map[string][]string{},
 		})
 	}
 	return task.scope.steps.Load()
@@ -115,14 +135,16 @@ func (s *methodSteps) checkAttempt() error {
 }
 
 // reserve returns the step that a name identifies now in a scope. The caller must call release.
-func (s *methodSteps) reserve(ctx context.Context, scope *stepScope, name string) (*methodStep, error) {
+func (s *methodSteps) reserve(u stepUse) (*methodStep, error) {
+	scope, name := u.scope, u.name
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if scope.isClosed || scope.isOutlived() {
 		return nil, scope.closedError()
 	}
 	if scope.next == nil {
-		scope.next, scope.running = map[string]*methodStep{}, map[*methodStep]reservation{}
+		scope.next, scope.running = map[string]*methodStep{}, map[*methodStep]chan struct{}{}
+		scope.failed, scope.lastErrors = map[string]bool{}, map[*methodStep]int64{}
 	}
 	step := scope.next[name]
 	if step == nil {
@@ -133,6 +155,9 @@ func (s *methodSteps) reserve(ctx context.Context, scope *stepScope, name string
 		return nil, NonRetryable(fmt.Errorf("limpet: the step %s is already running: give parallel steps different names; "+
 			"to retry a step, wait until it has ended, because another name gets another ID", step.title()))
 	}
+	if err := s.checkName(u); err != nil {
+		return nil, err
+	}
 	if step.id == uuid.Nil {
 		call, err := uuid.Parse(CallID(s.task))
 		if err != nil {
@@ -140,7 +165,8 @@ func (s *methodSteps) reserve(ctx context.Context, scope *stepScope, name string
 		}
 		step.setID(call)
 	}
-	step.scope, scope.running[step], s.used[step.stepKey] = scope, reservation{ctx.Err, make(chan struct{})}, true
+	step.scope, scope.running[step], s.used[step.stepKey] = scope, make(chan struct{}), true
+	s.announceChange()
 	return step, nil
 }
 
@@ -150,7 +176,7 @@ func (s *methodSteps) release(step *methodStep) {
 	if step.isNew {
 		s.total--
 	}
-	close(step.scope.running[step].released)
+	close(step.scope.running[step])
 	delete(step.scope.running, step)
 	step.isNew, step.scope = false, nil
 }
@@ -168,8 +194,11 @@ func (s *methodSteps) advance(step *methodStep, outcome *limpetv1.MethodStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.stored, step.stepKey)
-	delete(s.kept, step)
+	delete(s.pending, step)
 	name := step.ownName()
+	if delete(step.scope.failed, name); outcome.GetStatus() == limpetv1.MethodStep_FAILED {
+		step.scope.failed[name] = true
+	}
 	step.outcome, step.inner, step.scope.next[name] = outcome, nil, step.scope.stepAt(name, step.count+1)
 }
 
@@ -188,7 +217,15 @@ func (s *methodSteps) find(step *methodStep) (stored *limpetv1.MethodStep, _ err
 	return stored, nil
 }
 
-// load reads the steps of earlier attempts, unless an earlier step has read them.
+// loadAnnounced is like load, but asks no node if the assignment announces no steps and no calls.
+func (s *methodSteps) loadAnnounced() error {
+	if !s.hasEarlierWork {
+		return nil
+	}
+	return s.load(s.task)
+}
+
+// load reads the steps and the calls of earlier attempts, unless it has read them before.
 func (s *methodSteps) load(ctx context.Context) error {
 	select {
 	case s.loading <- struct{}{}:
@@ -200,27 +237,38 @@ func (s *methodSteps) load(ctx context.Context) error {
 		return nil
 	}
 	var steps []*limpetv1.MethodStep
-	for after := int64(0); !s.isLoaded; {
+	for after, hasMore := int64(0), s.task.scope.shared == nil; hasMore; hasMore = after != 0 { // a shared method has only calls
 		page, err := s.loadPage(ctx, after, false)
 		if err != nil {
 			return err
 		}
 		steps, after = append(steps, page.GetSteps()...), page.GetNext()
-		s.isLoaded = after == 0
+	}
+	calls, err := s.loadCalls(ctx)
+	if err != nil {
+		return err
 	}
 	slices.SortStableFunc(steps, func(a, b *limpetv1.MethodStep) int { return cmp.Compare(a.GetOrder(), b.GetOrder()) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, step := range steps {
-		if key, status := (stepKey{step.GetName(), step.GetCount()}), step.GetStatus(); status == limpetv1.MethodStep_RAISED || status == limpetv1.MethodStep_UNSTORABLE {
+		key := stepKey{step.GetName(), step.GetCount()}
+		if isErrorRecord(step) {
 			s.storedErrors[key] = append(s.storedErrors[key], step)
-		} else {
-			s.stored[key] = step
+		} else if s.stored[key] = step; isAtMostOnceRecord(step) {
+			s.unaskedSteps = append(s.unaskedSteps, key)
 		}
 		s.lastOrder = step.GetOrder()
 	}
-	s.total = len(s.stored)
+	s.addEarlierCalls(calls, steps)
+	s.total, s.loadedOrder, s.isLoaded = len(s.stored), s.lastOrder, true
 	return nil
+}
+
+// isErrorRecord reports whether a stored step is an error that isn't the outcome of its step.
+func isErrorRecord(step *limpetv1.MethodStep) bool {
+	status := step.GetStatus()
+	return status == limpetv1.MethodStep_RAISED || status == limpetv1.MethodStep_CANCELLED || status == limpetv1.MethodStep_UNSTORABLE
 }
 
 // confirmAttempt asks a node whether the attempt is current, unless a recent request has shown that.
@@ -243,12 +291,15 @@ func (s *methodSteps) loadPage(ctx context.Context, after int64, onlyCheck bool)
 		page, err = node.LoadSteps(ctx, request)
 		return page.GetIsStale(), err
 	})
+	if err == nil && page.GetRefusal() != "" {
+		err = s.refuse(nil, CodeStepRefused, page.GetRefusal())
+	}
 	return page, explainOldNode(err)
 }
 
 // put stores the start or the outcome of a step. If the step had an outcome already, put returns that outcome.
 func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, err error) {
-	if earlier, err = s.sendStep(step, record); err != nil {
+	if earlier, err = s.sendStep(step.stepKey, record); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
@@ -259,11 +310,14 @@ func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlie
 
 // putOutcome is like put, and adds as many of the function's chunks as fit, because a step must not fail for its text.
 func (s *methodSteps) putOutcome(run *runningStep, outcome *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, err error) {
+	if err := s.storeErrorsWithCalls(run); err != nil {
+		return nil, err
+	}
 	const reserveBytes = 256 // for the header of the field, and the fields of a late result
 	room := limpetv1.MaxStepStreamedBytes
 	if limit := s.task.worker.member.Cluster().GetMaxMessage(); limit > 0 {
 		outcome.Streamed = ""
-		request, _ := s.putRequest(run.methodStep, outcome) // put returns the error
+		request, _ := s.putRequest(run.stepKey, outcome) // put returns the error
 		room = min(room, int(limit)-proto.Size(request)-reserveBytes)
 	}
 	outcome.Streamed = run.streamed(room)
@@ -272,7 +326,7 @@ func (s *methodSteps) putOutcome(run *runningStep, outcome *limpetv1.MethodStep)
 }
 
 // sendStep sends a record of a step to a node. It returns a [*StateError] if the record exceeds a limit.
-func (s *methodSteps) sendStep(step *methodStep, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
+func (s *methodSteps) sendStep(step stepKey, record *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
 	request, err := s.putRequest(step, record)
 	if err != nil {
 		return nil, err
@@ -288,7 +342,7 @@ func (s *methodSteps) sendStep(step *methodStep, record *limpetv1.MethodStep) (e
 	return earlier, cmp.Or(refusal, err)
 }
 
-func (s *methodSteps) putRequest(step *methodStep, record *limpetv1.MethodStep) (*limpetv1.PutStepRequest, error) {
+func (s *methodSteps) putRequest(step stepKey, record *limpetv1.MethodStep) (*limpetv1.PutStepRequest, error) {
 	record.Name, record.Count = step.name, step.count
 	a := s.task.action
 	request := &limpetv1.PutStepRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Step: record}
@@ -298,12 +352,12 @@ func (s *methodSteps) putRequest(step *methodStep, record *limpetv1.MethodStep) 
 // putLate offers the result of a function that has outlasted its attempt, so that a later attempt needn't run the function again.
 // It gives up when the method releases its key, because the key's next attempt at this worker may then have loaded its steps.
 func (s *methodSteps) putLate(step *methodStep, result *limpetv1.MethodStep) {
-	request, err := s.putRequest(step, result)
+	request, err := s.putRequest(step.stepKey, result)
 	if err != nil {
 		return
 	}
 	w := s.task.worker
-	request.Late = &limpetv1.LateStep{WorkerId: w.ID(), CallId: timerCallID(s.task)}
+	request.Late = &limpetv1.LateStep{WorkerId: w.ID(), CallId: pinnedCallID(s.task)}
 	ctx, cancel := context.WithTimeout(w.reportContext, stepGrace)
 	defer cancel()
 	for b := new(backoff); ; {

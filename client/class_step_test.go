@@ -226,8 +226,8 @@ func TestStoredErrorOfAStepIsRebuilt(t *testing.T) {
 					}
 					return got[1]
 				}), code)
-				if !errors.Is(got[0], failure) || !errors.Is(got[1], failure) || errors.Is(got[1], errInjected) || describeError(got[1]) != describeError(failure) {
-					t.Errorf("got the errors %.200v and %.200s, want the original and a copy of %.200s", got[0], describeError(got[1]), describeError(failure))
+				if describeError(got[0]) != describeError(got[1]) || !errors.Is(got[0], failure) || !errors.Is(got[1], failure) || errors.Is(got[1], errInjected) || describeError(got[1]) != describeError(failure) {
+					t.Errorf("got the errors %.200v and %.200s, want two copies of %.200s", got[0], describeError(got[1]), describeError(failure))
 				}
 			}
 		})
@@ -657,24 +657,23 @@ func TestStepThatIsCheckingItsAttemptDoesNotBeginAfterItsMethodHasFailed(t *test
 	})
 }
 
-func TestWorkerLogsAStoredErrorAndAForgottenStep(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s := newCounterService(t)
-		b := newStepBed(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))))
-		gate := make(chan struct{})
-		defer close(gate)
-		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-			err := do(ctx, "pay", func(context.Context) error { return errInjected }, limpet.AtMostOnce())
-			if ctx.RetryCount() == 0 {
-				return err
+func TestMethodThatReturnsWaitsForItsSteps(t *testing.T) {
+	for takes, want := range map[time.Duration]string{time.Second: "pay 1 DONE #1", time.Minute: ""} {
+		testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+			writes, began := new(journal), time.Now()
+			b := newStepBed(t, writes.writes())
+			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+				go func() { _ = do(ctx, "pay", func(context.Context) error { time.Sleep(takes); return nil }) }()
+				synctest.Wait()
+				return nil
+			}))
+			if writes.want(t, want); time.Since(began).Truncate(time.Second) != min(takes, 10*time.Second) {
+				t.Errorf("the call has taken %v with a step of %v", time.Since(began), takes)
 			}
-			isRunning := make(chan struct{})
-			go func() { _ = do(ctx, "forgotten", func(context.Context) error { close(isRunning); <-gate; return nil }) }()
-			<-isRunning
-			return nil
-		}))
-		s.wantLog(`stored error of the step \"pay\" from an earlier attempt; its function didn't run again`, "wait for the step", "step=forgotten")
-	})
+			b.wantWarnings(int(takes/time.Minute), "still runs 10s after")
+			time.Sleep(takes)
+		})
+	}
 }
 
 // errorRecorder records the error of a test instead of failing it.

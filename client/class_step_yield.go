@@ -34,8 +34,8 @@ import (
 // An error is the last element of the loop. If an error of fn is stored, its earlier items are stored and repeated with it.
 //
 // Leaving the loop doesn't stop fn, because a later attempt would take a part of the items for all of them. The break or return waits
-// until fn has returned and its result is stored. If fn then fails, the worker logs a warning. To stop early and keep the items
-// so far, let fn return nil. To give up the items, cancel ctx.
+// until fn has returned and its result is stored. If fn then fails, the method or the outer step fails with its
+// error, and begins no further step or call. To stop early and keep the items so far, let fn return nil. To give them up, cancel ctx.
 //
 // yield never waits for the loop, and is safe for concurrent use. It returns an error if the context of fn has ended, if the item
 // can't be stored, or if all items have more than 3 MiB. The context of fn has then ended, and fn should return. The step fails
@@ -46,8 +46,8 @@ func YieldingStep[T any](ctx context.Context, name string, fn func(ctx context.C
 		y.start(ctx, name, opts)
 		hasLeft := true
 		defer func() { // also after a panic in the loop's body
-			if <-y.done; hasLeft && y.err != nil && ctx.Err() == nil {
-				y.warnOfLostError() //nolint:contextcheck // log lines use the context of the worker
+			if <-y.done; hasLeft && y.err != nil && ctx.Err() == nil && y.use.steps != nil {
+				y.failScope()
 			}
 		}()
 		for items := y.await(); len(items) > 0; items = y.await() {
@@ -107,7 +107,7 @@ func (y *yieldingStep[T]) start(ctx context.Context, name string, opts []StepOpt
 func (y *yieldingStep[T]) take(ctx context.Context, stop context.CancelCauseFunc) error {
 	var own stepResult
 	var conflict error
-	err := y.use.take(ctx, func(stored string) error {
+	y.use.decode = func(stored string) error {
 		switch {
 		case stored == own.value:
 		case own.value == "" || own.value == "[]":
@@ -116,7 +116,8 @@ func (y *yieldingStep[T]) take(ctx context.Context, stop context.CancelCauseFunc
 			conflict = fmt.Errorf("limpet: an earlier attempt has stored other items for the step %s while its function was running; a retry gets those items", y.use.title())
 		}
 		return nil
-	}, func(ctx context.Context) (_ stepResult, err error) {
+	}
+	err := y.use.take(ctx, func(ctx context.Context) (_ stepResult, err error) {
 		err = y.fn(ctx, func(item T) error { return y.add(ctx, item, stop) })
 		own, err = y.end(err)
 		return own, err
@@ -144,10 +145,7 @@ func (y *yieldingStep[T]) add(ctx context.Context, item T, stop context.CancelCa
 	default:
 		y.encoded = append(append(y.encoded, ','), text...)
 		y.encoded[0], y.unread = '[', append(y.unread, decoded)
-		select {
-		case y.arrived <- struct{}{}:
-		default:
-		}
+		y.wakeLoop()
 		return nil
 	}
 	y.refusal = y.unstorable
@@ -187,7 +185,15 @@ func (y *yieldingStep[T]) replay(stored string) error {
 	y.mu.Lock()
 	defer y.mu.Unlock()
 	y.unread = items
+	y.wakeLoop()
 	return nil
+}
+
+func (y *yieldingStep[T]) wakeLoop() {
+	select {
+	case y.arrived <- struct{}{}:
+	default:
+	}
 }
 
 // await returns the next items. It returns none if the step has ended, and the loop has got all items.
@@ -205,6 +211,11 @@ func (y *yieldingStep[T]) await() (items []T) {
 	return items
 }
 
-func (y *yieldingStep[T]) warnOfLostError() {
-	y.use.steps.warnOnce("left", y.use.key().name, fmt.Sprintf("the step %s has failed after its loop was left, so nobody gets its error: %.1000v", y.use.title(), y.err))
+// failScope passes the error of a step whose loop was left to the method or the outer function, because no loop can return it.
+func (y *yieldingStep[T]) failScope() {
+	y.use.steps.mu.Lock()
+	defer y.use.steps.mu.Unlock()
+	if scope := y.use.scope; scope.unseenFailure == nil {
+		scope.unseenFailure = fmt.Errorf("limpet: the step %s has failed after its loop was left: %w", y.use.title(), y.err)
+	}
 }

@@ -63,11 +63,11 @@ func TestItemsArriveLiveAndAreRepeatedWithoutTheFunction(t *testing.T) {
 }
 
 func TestLeavingTheLoopWaitsForAllItems(t *testing.T) {
-	for want, failure := range map[string]error{"a, model 1 DONE #1, b, model 2 DONE #2, a, b": nil, "a, b, model 1 DONE #2, b, b, model 2 DONE #3": errInjected} {
-		testkit.Within(t, time.Second, func(t *testing.T) {
+	for want, failure := range map[string]error{"a, model 1 DONE #1, b, model 2 DONE #2, a, b": nil, "a, a": errInjected} {
+		testkit.Within(t, 2*time.Second, func(t *testing.T) {
 			got := new(journal)
 			b := newStepBed(t, got.writes())
-			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			err := b.call(func(ctx limpet.Context, _ *stepper) error {
 				for item, err := range limpet.YieldingStep(ctx, "model", func(_ context.Context, yield func(string) error) error {
 					_ = yield("a")
 					time.Sleep(time.Second)
@@ -82,48 +82,52 @@ func TestLeavingTheLoopWaitsForAllItems(t *testing.T) {
 					defer func() { <-seen }()
 					return yield("b")
 				}) {
-					wantNoError(t, err)
+					if err != nil {
+						return nil //nolint:nilerr // the call must fail all the same
+					}
 					got.add("%s", item)
 					seen <- struct{}{}
 				}
 				return failFirstAttempt(ctx)
-			}))
+			})
 			if got.want(t, want); failure != nil {
-				b.wantWarnings(1, "after its loop was left")
+				wantCode(t, err, limpet.CodeCrash, "after its loop was left", failure.Error())
+			} else {
+				wantNoError(t, err)
 			}
 		})
 	}
 }
 
-func TestItemsAreStoredWithAnErrorIfTheyFit(t *testing.T) {
+func TestItemsAreStoredWithAnErrorOrFailTheCall(t *testing.T) {
 	once := []limpet.StepOption{limpet.AtMostOnce()}
 	large, largest := strings.Repeat("x", 2<<20), strings.Repeat("x", 3<<20-10)
 	for name, c := range map[string]struct {
 		item, want string
 		opts       []limpet.StepOption
-		runs       int32
-		warnings   int
+		isRefused  bool
 	}{
-		"ordinary":               {item: "<a>", want: "<a>, <a>", runs: 1},
-		"at most once":           {item: large, want: "xxx, xxx", opts: once, runs: 1},
-		"ordinary and large":     {item: large, want: "xxx, xxx", runs: 2, warnings: 2},
-		"at most once and large": {item: largest, want: "xxx", opts: once, runs: 1, warnings: 1},
+		"ordinary":               {item: "<a>", want: "<a>, fallback, <a>"},
+		"at most once":           {item: large, want: "xxx, fallback, xxx", opts: once},
+		"ordinary and large":     {item: large, want: "xxx", isRefused: true},
+		"at most once and large": {item: largest, want: "xxx", opts: once, isRefused: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				b, got := newStepBed(t), new(journal)
-				b.cluster.KillWorkerAfterStep("fallback")
-				wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
-					if err := got.collect(b.model(ctx, []any{c.item}, errInjected, c.opts...)); !errors.Is(err, errInjected) {
+				err := b.call(func(ctx limpet.Context, _ *stepper) error {
+					if err := got.collect(b.model(ctx, []any{c.item}, errInjected, c.opts...)); !errors.Is(err, errInjected) && !c.isRefused {
 						t.Errorf("got the error %v, want that of the function", err)
 					}
-					_, first := stepWithResult(ctx, "fallback", 1)
-					_, second := stepWithResult(ctx, "next", 1)
-					return errors.Join(first, second)
-				}))
+					_ = got.step(ctx, "fallback", nil)
+					return failFirstAttempt(ctx)
+				})
 				got.want(t, c.want)
-				b.wantRuns(c.runs)
-				b.wantWarnings(c.warnings, "the items before the error")
+				if b.wantRuns(1); c.isRefused {
+					wantCode(t, err, limpet.CodeStateLimit, "could take another path")
+				} else {
+					wantNoError(t, err)
+				}
 			})
 		})
 	}
@@ -208,4 +212,25 @@ func TestStoredResultMustFitAYieldingStep(t *testing.T) {
 			}), limpet.CodeBadState, want, "limpet step forget")
 		})
 	}
+}
+
+func TestLoopThatHasCancelledItsStepGetsTheItemsAgain(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, got := newStepBed(t), new(journal)
+		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
+			ctx, cancel := context.WithCancel(method)
+			defer cancel()
+			for item := range limpet.YieldingStep(ctx, "model", func(ctx context.Context, yield func(int32) error) error {
+				_ = yield(b.runs.Add(1))
+				<-ctx.Done()
+				return ctx.Err()
+			}) {
+				got.add("%d", item)
+				cancel()
+				break
+			}
+			return errors.Join(got.step(method, "next", nil), failFirstAttempt(method))
+		}))
+		got.want(t, "1, next, 1")
+	})
 }

@@ -48,7 +48,8 @@ type runOptions struct {
 	awaitsResult bool
 	// idempotencyKey is only for calls of methods.
 	idempotencyKey *string
-	problem        error // set by an option with an invalid value
+	child          *childCall // nil unless a method calls a method
+	problem        error      // set by an option with an invalid value
 }
 
 // WithRunSticky starts a child run on the worker of its parent task. Starting the run fails if its
@@ -306,8 +307,7 @@ func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*
 		}
 		r.AdditionalMetadata = new(string(raw))
 	}
-	warnOfCallAfterFailedStep(ctx)
-	if err := storeErrorsBeforeCall(ctx); err != nil {
+	if err := prepareChildRun(ctx, newChildName(r.GetName(), t.key), t.child); err != nil {
 		return nil, err
 	}
 	if parent := parentOf(ctx); parent != nil {

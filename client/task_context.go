@@ -68,13 +68,19 @@ type Context interface {
 }
 
 // CallID returns an ID that is the same in all attempts of a call, and in all tries of a timer. Use it as an idempotency key for
-// other services. It is the ID of the run, except in the call of a timer, each of whose tries is a new run.
-func CallID(ctx Context) string { return cmp.Or(timerCallID(ctx), ctx.RunID()) }
+// other services. It is the ID of the run, except in the call of a timer, each of whose tries is a new run, and in a call that
+// continues a failed call for the retry of its caller.
+func CallID(ctx Context) string { return cmp.Or(pinnedCallID(ctx), ctx.RunID()) }
 
-// timerCallID returns the ID that all tries of a timer share, or "" if no timer has made the call.
-func timerCallID(ctx Context) (id string) {
-	_ = json.Unmarshal(ctx.Metadata()[limpetv1.MetadataPinCall], &id) // only the calls of timers have the entry
+// pinnedCallID returns the ID that the run shares with the other tries of its timer, or with the call that it continues, or "".
+func pinnedCallID(ctx Context) (id string) {
+	_ = json.Unmarshal(ctx.Metadata()[limpetv1.MetadataPinCall], &id) // other calls lack the entry
 	return id
+}
+
+// isTimerCall reports whether a timer has made the call. A call that continues a failed call is always a child run.
+func isTimerCall(task *taskContext) bool {
+	return task.action.ChildWorkflowIndex == nil && announces(task, limpetv1.MetadataPinCall)
 }
 
 // WorkerRef gives a task access to the worker that executes it.

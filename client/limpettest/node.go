@@ -71,6 +71,7 @@ type keyName struct{ space, key string }
 // run is a run with one task, which has the same id.
 type run struct {
 	id       string
+	workflow string
 	task     *compatv1.CreateTaskOpts
 	input    json.RawMessage
 	metadata map[string]any
@@ -84,6 +85,11 @@ type run struct {
 	parent   *run      // nil if no task has started the run
 	children []*run    // all runs that its attempts have started
 
+	// callID and steps are shared by the tries of a timer, and by a failed call and the run that continues it.
+	callID string
+	steps  *stepList
+	// isContinued is true if the run has failed, and its parent's next trigger continues it.
+	isContinued bool
 	// attemptNumbers has, for each attempt, its position among the attempts of all runs. It orders the tries of a timer too.
 	attemptNumbers []int
 	// isRetry is true from a failed attempt until the start of the next one.
@@ -109,7 +115,6 @@ type run struct {
 	output            *string
 	failure           string
 	retryAfter        *time.Duration // set if the latest attempt has asked for a delay
-	steps             stepList       // unused if a timer has started the run
 }
 
 func newNode() *node {
@@ -170,6 +175,7 @@ func keySpaceOf(w *compatv1.CreateWorkflowVersionRequest) string {
 
 func (n *node) newRun(workflow string, input json.RawMessage) *run {
 	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}, created: n.now}
+	r.workflow, r.callID, r.steps = workflow, r.id, new(stepList)
 	r.commits, r.isShared = n.classOptions[workflow].GetStored(), n.classOptions[workflow].GetShared()
 	n.runs[r.id] = r
 	return r
@@ -294,15 +300,18 @@ func (n *node) renewFence(key keyName) {
 }
 
 func (n *node) start(r *run) {
-	n.forgetChildren(r)
+	hasChildren := n.reviewChildren(r)
 	n.attempts++
 	r.textBytes, r.isTextDropped = 0, false
 	r.retryAfter, r.isRetry, r.holdsClock, r.attemptNumbers = nil, false, n.startsInPause(r), append(r.attemptNumbers, n.attempts)
 	metadata := maps.Clone(r.metadata)
-	if !r.stepList().isEmpty() {
+	if !r.steps.isEmpty() {
 		metadata[limpetv1.MetadataPinSteps] = "true"
 	}
-	if r.key != (keyName{}) && !r.freesKey {
+	if hasChildren {
+		metadata[limpetv1.MetadataPinChildren] = "true"
+	}
+	if r.isMethod() {
 		if n.fences[r.key] == 0 {
 			n.raiseFence(r.key)
 		}
@@ -322,6 +331,9 @@ func (n *node) start(r *run) {
 	a.ActionPayload, a.AdditionalMetadata = string(encode(map[string]any{"input": r.input})), new(string(encode(metadata)))
 	if r.freesKey {
 		a.Priority = freeRunPriority
+	}
+	if r.parent != nil {
+		a.ChildWorkflowIndex = new(int32(slices.Index(r.parent.children, r))) //nolint:gosec // a test has fewer children
 	}
 	n.outbox = append(n.outbox, a)
 	n.addRunEvent(r, &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(r.attempt)})
@@ -367,7 +379,7 @@ func (n *node) interrupt(r *run) {
 
 func (n *node) fail(r *run, message string, isFinal bool) {
 	r.endAttempt()
-	r.stepList().forgetRaisedErrors()
+	r.steps.forgetPassingErrors()
 	r.failures++
 	mayRetry := !isFinal && r.failures <= r.task.GetRetries()
 	r.isStuck = mayRetry && r.freesKey && r.failures > freeRetries
@@ -388,7 +400,11 @@ func (n *node) end(r *run) {
 	n.announceEnd(r)
 	n.unfinished = slices.DeleteFunc(n.unfinished, func(other *run) bool { return other == r })
 	if r.timer != nil && r.output == nil {
+		r.steps.forgetPassingErrors()
 		r.timer.pause(n.now, r)
+		if err := n.keepChildren(r); err != nil {
+			r.timer.Due, r.timer.Error = time.Time{}, err.Error()
+		}
 	}
 	if r.output != nil && r.fence != 0 && !r.isShared {
 		n.warmFences[r.key] = r.fence

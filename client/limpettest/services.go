@@ -98,11 +98,15 @@ func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.Tr
 	var r *run
 	s.update(func() {
 		w, child := s.workflows[request.GetName()], s.childNameOf(request)
-		if r = s.children[child]; r != nil || w == nil {
+		earlier := s.children[child]
+		if r = earlier; earlier != nil && !earlier.isContinued || w == nil {
 			return
 		}
 		r = s.newRun(w.GetName(), json.RawMessage(request.GetInput()))
 		_ = json.Unmarshal([]byte(request.GetAdditionalMetadata()), &r.metadata) // stays empty if there is none
+		if earlier != nil {
+			r.continueCall(earlier)
+		}
 		if space := keySpaceOf(w); space != "" {
 			var input struct{ Key string }
 			_ = json.Unmarshal(r.input, &input) // callers of methods check the key
@@ -146,8 +150,7 @@ func (memberService) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*limp
 func (s memberService) GetCall(_ context.Context, request *limpetv1.GetCallRequest) (res *limpetv1.GetCallResponse, _ error) {
 	s.update(func() {
 		if r := s.runs[request.GetRunId()]; r != nil {
-			workflow, _, _ := strings.Cut(r.task.GetAction(), ":")
-			res = &limpetv1.GetCallResponse{Workflow: workflow, Key: r.key.key, IsNewInstance: r.isNewInstance}
+			res = &limpetv1.GetCallResponse{Workflow: r.workflow, Key: r.key.key, IsNewInstance: r.isNewInstance}
 			if r.fence != 0 {
 				res.InstanceId = strconv.FormatInt(r.fence, 10)
 			}

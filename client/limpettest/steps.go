@@ -1,6 +1,7 @@
 package limpettest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -82,16 +83,27 @@ type stepList struct {
 	positions map[stepName]int
 	// bytes is the size of the steps without their streamed text, which has a limit of its own.
 	bytes, textBytes int
-	// errors contains the errors of ordinary steps, which aren't outcomes, and have limits of their own.
+	// errors contains the errors of steps and the failures of calls, which aren't outcomes, and have limits of their own.
 	errors []*limpetv1.MethodStep
 	// lastWriter is the number of the latest attempt that has stored a step. See [run.attemptNumbers].
 	lastWriter int
 	// hasAtMostOnceStep is true once the start of a step is stored.
 	hasAtMostOnceStep bool
+	// folder is the ID of the folder that the key had at the first start or outcome, or empty.
+	folder string
 }
 
 func isError(step *limpetv1.MethodStep) bool {
-	return step.GetStatus() == limpetv1.MethodStep_RAISED || step.GetStatus() == limpetv1.MethodStep_UNSTORABLE
+	return step.GetStatus() >= limpetv1.MethodStep_RAISED
+}
+
+func isFailedCall(step *limpetv1.MethodStep) bool {
+	return step.GetStatus() == limpetv1.MethodStep_CALL_FAILED
+}
+
+// hasFailedCall reports whether the method has gone on after the failure of a call.
+func (l *stepList) hasFailedCall(runID string) bool {
+	return slices.ContainsFunc(l.errors, func(step *limpetv1.MethodStep) bool { return isFailedCall(step) && step.GetName() == runID })
 }
 
 func (l *stepList) isEmpty() bool { return len(l.steps)+len(l.errors) == 0 }
@@ -101,6 +113,7 @@ func (l *stepList) putError(step *limpetv1.MethodStep) error {
 	bytes := sizeOfStep(step)
 	for _, other := range l.errors {
 		if other.GetOrder() == step.GetOrder() && other.GetName() == step.GetName() && other.GetCount() == step.GetCount() {
+			other.IsKept = other.GetIsKept() && step.GetIsKept()
 			return nil
 		}
 		bytes += sizeOfStep(other)
@@ -112,21 +125,16 @@ func (l *stepList) putError(step *limpetv1.MethodStep) error {
 	return nil
 }
 
-// forgetRaisedErrors lets the retry of a failed attempt run the failed steps again.
-func (l *stepList) forgetRaisedErrors() {
-	l.errors = slices.DeleteFunc(l.errors, func(step *limpetv1.MethodStep) bool { return step.GetStatus() == limpetv1.MethodStep_RAISED })
+// forgetPassingErrors lets the retry of a failed attempt run its independent steps again.
+func (l *stepList) forgetPassingErrors() {
+	l.errors = slices.DeleteFunc(l.errors, func(step *limpetv1.MethodStep) bool {
+		return !step.GetIsKept() && (step.GetStatus() == limpetv1.MethodStep_RAISED || step.GetStatus() == limpetv1.MethodStep_CANCELLED)
+	})
 }
 
 type stepName struct {
 	name  string
 	count int32
-}
-
-func (r *run) stepList() *stepList {
-	if r.timer != nil {
-		return &r.timer.steps
-	}
-	return &r.steps
 }
 
 func sizeOfStep(step *limpetv1.MethodStep) int {
@@ -160,6 +168,7 @@ func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep,
 	if !exists {
 		position, l.steps = len(l.steps), append(l.steps, nil)
 	}
+	step.IsAtMostOnce = exists || step.GetStatus() == limpetv1.MethodStep_STARTED
 	l.steps[position], l.positions[name], l.bytes = step, position, bytes
 	l.hasAtMostOnceStep = l.hasAtMostOnceStep || step.GetStatus() == limpetv1.MethodStep_STARTED
 	return earlier, nil
@@ -174,7 +183,7 @@ func (l *stepList) page(first int) (steps []*limpetv1.MethodStep, next int64) {
 	if end < len(l.steps) {
 		return slices.Clone(l.steps[first:end]), int64(end)
 	}
-	return slices.Concat(l.steps[first:], l.errors), 0
+	return slices.DeleteFunc(slices.Concat(l.steps[first:], l.errors), isFailedCall), 0
 }
 
 func (s memberService) LoadSteps(_ context.Context, request *limpetv1.LoadStepsRequest) (*limpetv1.LoadStepsResponse, error) {
@@ -182,7 +191,10 @@ func (s memberService) LoadSteps(_ context.Context, request *limpetv1.LoadStepsR
 	s.update(func() {
 		r := s.runs[request.GetTaskRunId()]
 		if res.IsStale = !r.isExecuting(request.GetAttempt()); !res.GetIsStale() && !request.GetOnlyCheck() {
-			res.Steps, res.Next = r.stepList().page(int(request.GetAfter()))
+			res.Steps, res.Next = r.steps.page(int(request.GetAfter()))
+			if r.steps.folder != "" && r.steps.folder != s.storedKey(r.key).folder {
+				res.Refusal = "the key has got a new, empty folder since this call has stored a step, so the files that its steps have written are gone: make a new call"
+			}
 		}
 	})
 	return res, nil
@@ -197,8 +209,11 @@ func (s memberService) PutStep(_ context.Context, request *limpetv1.PutStepReque
 		}
 		kills := s.stepKill.matches(request.GetStep())
 		if !kills || !s.stepKill.isBeforeStoring {
-			res.Earlier, err = r.stepList().put(request.GetStep())
-			r.stepList().lastWriter = r.attemptNumbers[request.GetAttempt()]
+			res.Earlier, err = r.steps.put(request.GetStep())
+			r.steps.lastWriter = r.attemptNumbers[request.GetAttempt()]
+			if !isError(request.GetStep()) {
+				r.steps.folder = cmp.Or(r.steps.folder, s.storedKey(r.key).folder)
+			}
 		}
 		if kills && err == nil {
 			s.stepKill, res.IsStale = nil, true
@@ -212,7 +227,7 @@ func (s memberService) PutStep(_ context.Context, request *limpetv1.PutStepReque
 // would be dead.
 func (n *node) acceptsLateResult(r *run, request *limpetv1.PutStepRequest) bool {
 	isAlive := !n.isLost && request.GetLate().GetWorkerId() == strconv.Itoa(n.process)
-	return isAlive && request.GetStep().GetStatus() == limpetv1.MethodStep_DONE && r.stepList().lastWriter <= r.attemptNumbers[request.GetAttempt()]
+	return isAlive && request.GetStep().GetStatus() == limpetv1.MethodStep_DONE && r.steps.lastWriter <= r.attemptNumbers[request.GetAttempt()]
 }
 
 // ReportUnusedSteps does nothing, because the worker logs these steps too.

@@ -26,7 +26,7 @@ type Timer struct {
 	Name, Method string
 	// Argument is empty if the method has none.
 	Argument json.RawMessage
-	// Due is the time of the next try, on the clock of the cluster.
+	// Due is the time of the next try, on the clock of the cluster. It is zero if the timer has halted.
 	Due time.Time
 	// Failures counts the calls of the timer that have failed or were cancelled. Error is the message of the latest one.
 	Failures int
@@ -264,7 +264,7 @@ func (n *node) startDueTimers(isAfterPause bool) {
 	var due []*run
 	for key, k := range n.stored {
 		for _, t := range k.timers {
-			if t.run == nil && !t.Due.After(n.now) {
+			if t.run == nil && !t.Due.IsZero() && !t.Due.After(n.now) {
 				t.run = n.newRun(key.space+"."+t.Method, encode(struct {
 					Key   string          `json:"key"`
 					Input json.RawMessage `json:"input,omitempty"`
@@ -272,7 +272,7 @@ func (n *node) startDueTimers(isAfterPause bool) {
 				}{key.key, t.Argument, t.hints}))
 				t.run.key, t.run.timer, t.run.timerBegan = key, t, n.now
 				t.run.wasDueInPause = isAfterPause || slices.ContainsFunc(n.unfinished, (*run).isPaused)
-				t.run.metadata[limpetv1.MetadataPinCall] = t.callID
+				t.run.callID, t.run.steps, t.run.metadata[limpetv1.MetadataPinCall] = t.callID, &t.steps, t.callID
 				due = append(due, t.run)
 			}
 		}

@@ -1,0 +1,215 @@
+package limpet_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/limpettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+)
+
+// callBed has a stored class whose methods execute the function that the test has set for their key.
+type callBed struct {
+	journal
+
+	t                  *testing.T
+	cluster            *limpettest.Cluster
+	bodies             map[string]func(limpet.Context) error
+	run, retried, once *limpet.Method[int, struct{}]
+}
+
+func newCallBed(t *testing.T, opts ...limpet.Option) *callBed {
+	t.Helper()
+	b := &callBed{t: t, cluster: limpettest.New(t, append(opts, newCounterService(t).logOption())...), bodies: map[string]func(limpet.Context) error{}}
+	class := limpet.NewClass(b.cluster.Client(), "shop", func() *stepper { return &stepper{} }, limpet.ClassOptions{})
+	execute := func(s *stepper, ctx limpet.Context, _ int) (struct{}, error) { return struct{}{}, b.bodies[s.Key](ctx) }
+	b.run, b.retried = limpet.NewMethod(class, "run", execute), limpet.NewMethod(class, "retried", execute, limpet.WithRetries(1))
+	b.once = limpet.NewMethod(class, "once", execute, limpet.WithAtMostOnce())
+	b.bodies["card"] = func(limpet.Context) error { b.add("card"); return errInjected }
+	b.bodies["wallet"] = func(limpet.Context) error { b.add("wallet"); return nil }
+	b.cluster.StartWorker(limpet.WithClasses(class))
+	return b
+}
+
+func (b *callBed) call(ctx context.Context, key string) error {
+	_, err := b.run.Call(ctx, key, 0)
+	return err
+}
+
+// order calls a method with one retry.
+func (b *callBed) order(body func(limpet.Context) error) error {
+	b.bodies["order"] = body
+	_, err := b.retried.Call(b.t.Context(), "order", 0)
+	return err
+}
+
+// tryTimer sets a timer that executes body, and returns it after two tries. It is zero if a try has completed.
+func (b *callBed) tryTimer(body func(limpet.Context) error) limpettest.Timer {
+	wantNoError(b.t, b.order(func(ctx limpet.Context) error {
+		b.bodies["order"] = body
+		return b.run.SetTimer(ctx, "t", time.Second, 0)
+	}))
+	b.cluster.Advance(3 * time.Second)
+	return append(b.cluster.Timers("shop", "order"), limpettest.Timer{})[0]
+}
+
+func TestFailureOfACallStaysOnceTheMethodHasGoneOn(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts []limpet.StepOption
+		want string
+	}{
+		"in the method":          {want: "card, wallet"},
+		"in a step":              {opts: []limpet.StepOption{limpet.Retry()}, want: "card, wallet"},
+		"in an independent step": {opts: []limpet.StepOption{limpet.Independent()}, want: "card, wallet, card"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newCallBed(t)
+				wantNoError(t, b.order(func(ctx limpet.Context) error {
+					if c.opts == nil {
+						_ = b.call(ctx, "card")
+					} else {
+						_ = do(ctx, "card", func(ctx context.Context) error { return b.call(ctx, "card") }, c.opts...)
+					}
+					return errors.Join(b.call(ctx, "wallet"), failFirstAttempt(ctx))
+				}))
+				b.want(t, c.want)
+			})
+		})
+	}
+}
+
+func TestFailedCallOfAnEarlierRunOfAFunctionIsNotContinued(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallBed(t)
+		b.bodies["bank"] = func(limpet.Context) error { b.add("bank"); return errorIf(b.String() == "bank") }
+		wantNoError(t, b.order(func(method limpet.Context) (err error) {
+			for range 2 {
+				err = do(method, "pay", func(ctx context.Context) error { return errors.Join(b.call(ctx, "bank"), failFirstAttempt(method)) }, limpet.Retry())
+			}
+			return err
+		}))
+		b.want(t, "bank, bank")
+	})
+}
+
+func TestRetryContinuesAFailedCallWithItsStepsAndItsID(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallBed(t)
+		var runs, ids []string
+		b.bodies["refund"] = func(ctx limpet.Context) error {
+			runs, ids = append(runs, ctx.RunID()), append(ids, limpet.CallID(ctx))
+			return errors.Join(b.step(ctx, "pay", nil, limpet.AtMostOnce()), b.call(ctx, "wallet"), b.step(ctx, "mail", errorIf(len(runs) == 1)))
+		}
+		b.bodies["middle"] = func(ctx limpet.Context) error { return b.call(ctx, "refund") }
+		wantNoError(t, b.order(func(ctx limpet.Context) error { return b.call(ctx, "middle") }))
+		if b.want(t, "pay, wallet, mail, mail"); runs[0] == runs[1] || ids[0] != runs[0] || ids[1] != runs[0] {
+			t.Errorf("got the runs %v and the IDs %v, want a new run with the ID of the first one", runs, ids)
+		}
+	})
+}
+
+func TestAtMostOnceCallWithAnotherArgumentIsRefused(t *testing.T) {
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		lookups := new(journal)
+		b := newCallBed(t, intercept(func(request, _ any, send func() error) error {
+			if r, ok := request.(*limpetv1.GetMethodRequest); ok {
+				lookups.add("%s", r.GetWorkflow())
+			}
+			return send()
+		}))
+		wantCode(t, b.order(func(ctx limpet.Context) error {
+			_, _ = b.run.Call(ctx, "wallet", int(ctx.RetryCount()))
+			_, _ = b.once.Call(ctx, "wallet", int(ctx.RetryCount()))
+			return failFirstAttempt(ctx)
+		}), limpet.CodeStepRefused, "call shop/wallet once can't begin", "call of shop.once (run ", "limpet step forget --call ")
+		b.want(t, "wallet, wallet, wallet")
+		lookups.want(t, "shop.run, shop.once")
+	})
+}
+
+func TestAtMostOnceCallOfASkippedFunctionCountsAsAskedFor(t *testing.T) {
+	for _, outerFailure := range []error{nil, errInjected} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newCallBed(t)
+			wantNoError(t, b.order(func(ctx limpet.Context) error {
+				_ = do(ctx, "tool", func(ctx context.Context) error {
+					_ = do(ctx, "middle", func(ctx context.Context) error {
+						return do(ctx, "pay", func(ctx context.Context) error { _, _ = b.once.Call(ctx, "wallet", 0); return errInjected })
+					})
+					return outerFailure
+				})
+				if err := errors.Join(b.step(ctx, "mail", nil), failFirstAttempt(ctx)); err != nil {
+					return err
+				}
+				return b.step(ctx, "fee", nil, limpet.AtMostOnce())
+			}))
+			b.want(t, "wallet, mail, fee")
+		})
+	}
+}
+
+func TestFailureNamesTheStoredAnswersAndTheCures(t *testing.T) {
+	declined := &limpet.AppError{Code: "declined", Message: "m"}
+	for _, failure := range []error{errInjected, declined} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			log := new(journal)
+			b := newCallBed(t, log.callLog())
+			body := func(ctx limpet.Context) error {
+				_, _ = b.step(ctx, "reserve", errInjected), b.call(ctx, "wallet")
+				if b.add("end"); strings.Count(b.String(), "end") == 1 {
+					return errInjected
+				}
+				return failure
+			}
+			note := []string{`stored error of the step "reserve"`, "earlier call shop/wallet run (run ", "Independent", "forget 'reserve' --", "forget --call "}
+			got, _ := errors.AsType[*limpet.RunError](b.order(body))
+			if synctest.Wait(); got.Code != declined.Code {
+				wantText(t, got.Message, note...)
+			} else if got.Message != "m" {
+				t.Errorf("got the message %q, want only the program's", got.Message)
+			}
+			wantText(t, log.String(), append(note, "--run "+got.RunID)...)
+			wantText(t, b.tryTimer(body).Error, append(note, "--key 'shop/order' --timer", "call a shared method")...)
+		})
+	}
+}
+
+func TestNotesOfNestedCallsDoNotPileUp(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallBed(t)
+		for depth := range 5 {
+			b.bodies[strconv.Itoa(depth)] = func(ctx limpet.Context) error {
+				return errors.Join(b.call(ctx, "wallet"), b.call(ctx, strconv.Itoa(depth+1)))
+			}
+		}
+		b.bodies["5"] = b.bodies["card"]
+		got := fmt.Sprint(b.order(func(ctx limpet.Context) error { return b.call(ctx, "0") }))
+		if strings.Count(got, "this attempt has got") != 2 || strings.Contains(got, "--timer") {
+			t.Errorf("got %s, want the first and the last note, and no advice for timers", got)
+		}
+	})
+}
+
+func TestTimerWithTooManyCallsHalts_Release(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallBed(t)
+		timer := b.tryTimer(func(ctx limpet.Context) error {
+			for range 10_001 {
+				_ = b.call(ctx, "wallet")
+			}
+			return errInjected
+		})
+		if wantText(t, timer.Error, "halted", "10000"); !timer.Due.IsZero() || timer.Failures != 1 {
+			t.Errorf("got the timer %+v, want no second try", timer)
+		}
+	})
+}
