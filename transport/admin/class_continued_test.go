@@ -99,6 +99,25 @@ func TestHeldCallIsListedExplainedAndSettled(t *testing.T) {
 	}
 }
 
+func TestHeldCallsAreListedInPages(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newStepCall(t)
+		c.say("bob", "cy")
+		c.cluster.Restore(c.cluster.View(), 7)
+		c.moveToOtherWorker()
+		for _, task := range []*compat.AssignedAction{c.task, c.worker.Next(t), c.worker.Next(t)} {
+			c.put(task, &limpetv1.MethodStep{Name: "pay", Count: 1, Status: limpetv1.MethodStep_STARTED})
+		}
+		first, err := c.admin.ListHeldCalls(c.ctx, &limpetv1.ListHeldCallsRequest{Limit: 2})
+		must(t)(first, err)
+		last, err := c.admin.ListHeldCalls(c.ctx, &limpetv1.ListHeldCallsRequest{Limit: 2, Cursor: first.GetNext()})
+		must(t)(last, err)
+		if len(first.GetCalls()) != 2 || len(last.GetCalls()) != 1 || last.GetNext() != "" || last.GetCalls()[0].GetRun() <= first.GetNext() {
+			t.Errorf("got the pages %v and %v, want three different calls", first, last)
+		}
+	})
+}
+
 func TestTicketCancelsACallOnlyBeforeAStepThatRunsAtMostOnce(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newStepCall(t)

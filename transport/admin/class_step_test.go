@@ -77,7 +77,7 @@ func TestLaterAttemptLoadsTheStepsAndTheEarlierOneIsStale(t *testing.T) {
 		c := newStepCall(t)
 		steps := []*limpetv1.MethodStep{
 			{Name: "plan", Count: 1, Status: limpetv1.MethodStep_DONE, Value: `{"n": 9007199254740993}`, Streamed: `["a",{"b":1}]`},
-			{Name: "pay", Count: 1, Status: limpetv1.MethodStep_STARTED},
+			{Name: "pay", Count: 1, Status: limpetv1.MethodStep_STARTED, IsAtMostOnce: true},
 			{Name: "mail", Count: 1, Status: limpetv1.MethodStep_FAILED, Value: `{"code":"full"}`, Error: "the mailbox is full"},
 		}
 		for _, x := range steps {

@@ -253,6 +253,7 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 			tested[method] = append(tested[method], "with_call_summaries") // see TestCallSummary
 		}
 		tested["ListClasses"] = []string{}                                 // see TestAClassShowsTheTimesOfItsCallsAndItsNotableKeys
+		tested["ListHeldCalls"] = []string{"limit", "cursor"}              // see TestHeldCallsAreListedInPages
 		tested["ListDisks"] = []string{"prefix", "limit"}                  // see TestDisksAreListedAndForgotten
 		tested["ListRuns"] = append(tested["ListRuns"], "by_end", "group") // see TestFailuresAreGrouped
 		tested["ListLogs"] = []string{"sticky_key"}                        // see TestLogOfAKeyHasTheLinesOfAllItsRuns
@@ -420,7 +421,7 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		}))
 		parent := string(s.Parent)
 		queries := map[string][]string{
-			"ListDisks": {""}, "ListClasses": {""}, "GetClass": {"name=chat"},
+			"ListDisks": {""}, "ListHeldCalls": {""}, "ListClasses": {""}, "GetClass": {"name=chat"},
 			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""}, "ListFailures": {""}, "GetRunStats": {"span=day"},
 			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0", "worker=talker"},
 			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"}, "DescribeKey": {"name=chat/1", "name=chat/2", "name=chat/3"},
