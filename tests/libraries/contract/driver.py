@@ -150,7 +150,7 @@ def step(do, text="", call=None, steps=()):
 
     step NAME       calls limpet.step with a function that executes the inner steps and returns their result, and
                     appends the values of the result that limpet.step returns
-    step-once NAME  does the same with at_most_once
+    step-once NAME  does the same with at_most_once. The members "retry" and "independent" of any such step are options
     draw WORD       appends the word to KEY.events, and the value WORD + N if the word is now N times in that file
     big N           appends a value of N bytes
     numbers N       appends the numbers below N
@@ -175,6 +175,8 @@ def step(do, text="", call=None, steps=()):
     executes the inner steps one by one, and yields their values, or NaN for "nan". The member "body" maps an item to
     the steps that the loop then executes with the same result. Among them, "break" leaves the loop. Python closes the
     iterator only if the text of "break" is "close".
+
+    The step "within MS" cancels its only inner step after these milliseconds. TypeScript can't cancel a step.
 
     Only Python and TypeScript have the next two. Go has no races of steps, and its context is its handle.
 

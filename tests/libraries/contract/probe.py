@@ -116,6 +116,11 @@ class Queue:
 queue = Queue()
 
 
+def options_of(step):
+    flags = {name: step.get(name, False) for name in ("retry", "independent")}
+    return {"at_most_once": step["do"].endswith("-once"), **flags}
+
+
 async def execute(instance, step, result):
     """Executes a step that all classes have for the scenarios of `limpet.step`, or else a step of the class."""
     key, text, steps = instance.key, step["text"], step.get("steps", [])
@@ -151,7 +156,9 @@ async def execute(instance, step, result):
 
     match step["do"]:
         case "step" | "step-once":
-            put(*(await limpet.step(text, execute_all, steps, at_most_once=step["do"] == "step-once"))["values"])
+            put(*(await limpet.step(text, execute_all, steps, **options_of(step)))["values"])
+        case "within":
+            put(*(await asyncio.wait_for(execute_all(steps), int(text) / 1000))["values"])
         case "handle":
             handles[key] = limpet.current_call()
         case "handle-step":
@@ -221,7 +228,7 @@ async def loop_over_step(instance, step, result):
             for value in inner["values"]:
                 yield value
 
-    items = limpet.yielding_step(step["text"], generate, at_most_once=step["do"] == "yielding-once")
+    items = limpet.yielding_step(step["text"], generate, **options_of(step))
     async for item in items:
         result.setdefault("values", []).append(item)
         for one in step["body"].get(item, []):

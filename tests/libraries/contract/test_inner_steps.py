@@ -14,6 +14,7 @@ from test_steps import (
     REPORT,
     STEP_ID,
     TOO_LARGE,
+    again,
     ask,
     caught,
     draw,
@@ -22,6 +23,7 @@ from test_steps import (
     effects,
     fallback,
     id_of,
+    independent,
     last_attempt,
     logged,
     needs_fake,
@@ -36,12 +38,14 @@ from test_steps import (
 from test_stored import hold, slow, timer, wait_for_lines
 
 PAY = durable("pay", STEP_ID, draw("pay"))
-# The first step leaves no outcome, so the second one is interrupted without a lost worker.
-INTERRUPTED = caught(once("pay", draw("pay"), TOO_LARGE)), once("pay", draw("pay"))
 
 
 def tool(*steps):
     return durable("tool", *steps)
+
+
+# The first execution leaves no outcome, so the second one is interrupted without a lost worker.
+INTERRUPTED = fallback(tool(once("pay", draw("pay"), TOO_LARGE)), again(tool(draw("tool"), once("pay", draw("pay")))))
 
 
 def inner_id(call_id, *path):
@@ -112,13 +116,6 @@ def test_eight_steps_can_be_inside_each_other(one_caller, key):
     assert effects(key) == ["a"]
 
 
-def test_handle_of_the_method_takes_steps_of_the_method_inside_a_step(one_caller, key):
-    paying = step("handle-step", "pay", steps=[STEP_ID, draw("pay")])
-    run = one_caller.ask("start", key.request("retried", step("handle"), tool(paying, PAY, FAIL_ONCE), PAY))
-    assert result_values(one_caller, run) == ["pay1", "pay2", "pay3"]
-    assert ids(key) == [id_of(run, "pay"), inner_id(run, "1:tool", "1:pay"), id_of(run, "pay", 2)]
-
-
 @with_event_loop
 def test_race_of_inner_steps_has_the_same_winner_in_each_attempt(one_caller, key):
     offers = caught(drawn_after("x", "decided"), mark("x")), caught(drawn("winner"), mark("winner"))
@@ -148,9 +145,9 @@ def test_outer_function_catches_its_interrupted_step(interruption):
 
 def test_interruption_passes_through_the_outer_step_and_is_copied_exactly(interruption):
     key = interruption.key
-    run = interruption.run(caught(tool(draw("tool"), *INTERRUPTED)), drawn("next"), REPORT, *hold(), DONE)
+    run = interruption.run(caught(INTERRUPTED), drawn("next"), REPORT, *hold(), DONE)
     assert reports(key) == [[f"interrupted pay {inner_id(run, '1:tool', '1:pay')}", "next1"]] * 2
-    assert draws(key) == ["tool", "pay", "next"]
+    assert draws(key) == ["pay", "tool", "next"]
 
 
 @needs_fake
@@ -162,11 +159,11 @@ def test_fake_kills_the_worker_after_an_inner_step(bed, one_caller, key, stored,
 
 
 def test_interruption_that_nobody_catches_fails_the_call(one_caller, key):
-    run = one_caller.ask("start", key.request("retried", draw("x"), tool(*INTERRUPTED)))
+    run = one_caller.ask("start", key.request("retried", draw("x"), INTERRUPTED))
     error = one_caller.failure("result", run=run)
     assert error.code == "limpet.step_interrupted" and inner_id(run, "1:tool", "1:pay") in error.reason
     assert "pay" in error.reason and "1:tool" not in error.reason
-    assert effects(key) == ["x", "pay"]
+    assert effects(key) == ["x", "pay", "tool"]
 
 
 @slow
@@ -210,7 +207,7 @@ def test_tries_of_a_timer_share_their_inner_steps(one_caller, key):
 
 def test_loop_that_retries_an_outer_step_repeats_only_the_failed_inner_step(bed, one_caller, key):
     paying = tool(PAY, PAY, once("fee", draw("fee")), declined_once(key, "mail", STEP_ID))
-    run = one_caller.ask("start", key.request("run", caught(paying), paying, tool(PAY)))
+    run = one_caller.ask("start", key.request("run", caught(paying), again(paying), tool(PAY)))
     assert result_values(one_caller, run) == ["error declined", "pay1", "pay2", "fee1", "mail2", "pay3"]
     paths = "1:tool 1:pay", "1:tool 2:pay", "1:tool 1:mail", "1:tool 1:mail", "2:tool 1:pay"
     assert ids(key) == [inner_id(run, *path.split()) for path in paths]
@@ -220,7 +217,7 @@ def test_loop_that_retries_an_outer_step_repeats_only_the_failed_inner_step(bed,
 
 
 def test_loop_that_retries_an_outer_step_gets_the_error_of_an_inner_step_with_at_most_once(one_caller, key):
-    paying = caught(tool(draw("tool"), once("pay", draw("pay"), step("refuse", "no"))))
+    paying = caught(again(tool(draw("tool"), once("pay", draw("pay"), step("refuse", "no")))))
     assert values(one_caller, key, "run", paying, paying) == ["refused sold_out no"] * 2
     assert effects(key) == ["tool", "pay", "tool"]
 
@@ -231,9 +228,13 @@ def test_next_attempt_takes_the_same_fallback_inside_a_step(interruption):
     assert (reports(key), draws(key)) == ([["wallet1"]] * 2, ["card", "wallet"])
 
 
-def test_errors_of_inner_steps_are_forgotten_after_a_failure(one_caller, key):
-    paying = tool(fallback(declined_once(key, "card"), drawn("wallet")), FAIL_ONCE)
-    assert values(one_caller, key, "retried", paying) == ["card2"]
+@pytest.mark.parametrize("retried_by", ["attempt", "loop"])
+@pytest.mark.parametrize("is_independent", [False, True], ids=["kept", "independent"])
+def test_each_execution_gets_the_kept_errors_of_its_inner_steps(one_caller, key, retried_by, is_independent):
+    card = declined_once(key, "card") | {"independent": is_independent}
+    paying = again(tool(fallback(card, drawn("wallet")), FAIL_ONCE))
+    steps = fallback(paying, paying) if retried_by == "loop" else paying
+    assert values(one_caller, key, "retried", steps) == ["card2" if is_independent else "wallet1"]
 
 
 def test_inner_step_of_a_fallback_stores_the_error_before_it(interruption):
@@ -246,53 +247,44 @@ def test_error_that_ends_an_outer_function_is_stored_only_for_the_outer_step(int
     key = interruption.key
     first, second = (
         tool(drawn("plan"), declined_once(key, "pay")),
-        tool(drawn("plan"), durable("pay", *hold(), draw("pay"))),
+        again(tool(drawn("plan"), durable("pay", *hold(), draw("pay")))),
     )
     interruption.run(caught(first), drawn("refresh"), second, REPORT, DONE)
     assert reports(key) == [["error declined", "refresh1", "plan1", "pay2"]]
 
 
-def test_errors_inside_a_failed_execution_do_not_reach_the_next_execution(interruption):
+@pytest.mark.parametrize("is_independent", [False, True], ids=["kept", "independent"])
+def test_next_attempt_gives_an_execution_the_errors_that_it_had(interruption, is_independent):
     key = interruption.key
-    paying = fallback(declined_once(key, "card"), drawn("wallet"))
-    interruption.run(caught(tool(paying, step("fail", "no"))), drawn("refresh"), tool(paying, REPORT, *hold()), DONE)
-    assert (reports(key), draws(key)) == ([["card2"]] * 2, ["card", "wallet", "refresh", "card"])
+    paying = fallback(declined_once(key, "card") | {"independent": is_independent}, drawn("wallet"))
+    second = again(tool(paying, REPORT, *hold()))
+    interruption.run(caught(tool(paying, step("fail", "no"))), drawn("refresh"), second, DONE)
+    assert reports(key) == [["card2" if is_independent else "wallet1"]] * 2
+    assert draws(key) == ["card", "wallet", "refresh", *["card"] * is_independent]
 
 
 def test_next_attempt_takes_no_fallback_of_an_execution_that_a_loop_has_retried(interruption):
     """The card's error is stored, but the second execution has charged the card, so the wallet must not pay too."""
     key = interruption.key
-    paying = tool(fallback(declined_once(key, "card"), declined_once(key, "wallet")), REPORT, *hold())
+    card = independent(declined_once(key, "card"))
+    paying = again(tool(fallback(card, declined_once(key, "wallet")), REPORT, *hold()))
     interruption.run(fallback(paying, paying), DONE)
     assert (reports(key), draws(key)) == ([["card2"]] * 2, ["card", "wallet", "card"])
-
-
-def test_call_inside_a_step_stores_the_error_of_a_step_of_the_method(interruption, key):
-    wallet, key = key, interruption.key
-    key.set_steps("card", step("fail", "declined"))
-    card = step("handle-step", "card", steps=[draw("card"), step("include", "card")])
-    interruption.run(step("handle"), tool(fallback(card, ask(wallet, draw("charge"))), REPORT, *hold()), DONE)
-    assert (reports(key), draws(key), effects(wallet)) == ([["charge1"]] * 2, ["card"], ["charge"])
 
 
 def test_failed_outer_function_waits_for_its_running_steps(one_caller, key):
     mail = step("detach", "ended", steps=[durable("mail", mark("sent"), step("sleep", "100"), draw("mail"))])
     failing = caught(tool(mail, step("wait", "sent"), step("fail", "no")))
-    assert values(one_caller, key, "run", failing, draw("next"), tool(drawn("mail"))) == ["error no", "next1", "mail1"]
-    assert effects(key) == ["mail", "next"]
+    found = values(one_caller, key, "run", failing, draw("next"), again(tool(drawn("mail"))))
+    assert (found, effects(key)) == (["error no", "next1", "mail1"], ["mail", "next"])
 
 
-def test_inner_step_that_outlives_its_outer_function_is_not_stored(bed, language, one_caller, key):
-    worker, name = bed.shared_worker(language, "stored"), f"late-{key.key}"
-    running = step("detach", "ended", steps=[durable(name, *hold()), draw("returned")])
-    late = step("detach", "refused", steps=[step("wait", "go"), drawn("late")])
-    waits = mark("go"), step("wait", "ended"), step("wait", "refused")
-    run = one_caller.ask("start", key.request("run", tool(running, late, step("wait", "in")), *waits, drawn("next")))
-    assert (result_values(one_caller, run), effects(key)) == (["next1"], ["next"])
-    [warning] = wait_until(lambda: logged(worker, name), "the worker warned")
-    assert names_inner_step(warning, name, "tool")
+def test_outer_function_that_returns_waits_for_its_running_steps(bed, one_caller, key):
+    mail = step("detach", "ended", steps=[durable("mail", mark("sent"), step("sleep", "100"), draw("mail"))])
+    run = one_caller.ask("start", key.request("run", tool(mail, step("wait", "sent")), draw("next")))
+    assert (result_values(one_caller, run), effects(key)) == (["next1"], ["mail", "next"])
     if bed.has_nodes:
-        assert name not in bed.cluster.run("run", "steps", run)
+        assert "tool > mail" in bed.cluster.run("run", "steps", run)
 
 
 def test_inner_step_cannot_change_its_key(one_caller, key):
@@ -358,7 +350,7 @@ def test_text_of_an_inner_step_is_recorded_in_its_outer_steps(one_caller, key):
     talk = durable("talk", draw("talk"), step("stream", "é"), step("value", "[1]"))
     key.set_steps("tool", step("fail", "no"))
     talking = tool(step("stream", "<"), durable("middle", talk), step("include", "tool"), step("stream", ">"))
-    run = one_caller.ask("start", key.request("retried", fallback(talking, talking), FAIL_ONCE, *hold()))
+    run = one_caller.ask("start", key.request("retried", fallback(talking, again(talking)), FAIL_ONCE, *hold()))
     chunks = one_caller.send("stream", run=run)
     for name in "read", "in":
         key.wait_for(name)
@@ -377,11 +369,10 @@ def test_calls_belong_to_the_innermost_step(bed, one_caller, key):
 def test_inner_step_that_a_loop_runs_again_makes_new_calls(bed, one_caller, key):
     charge = ask(bed.key_of(key.cls), draw("charge"))
     paying = tool(durable("pay", charge), durable("fee", charge, FAIL_ONCE))
-    assert values(one_caller, key, "run", fallback(paying, paying)) == ["charge1", "charge3"]
+    assert values(one_caller, key, "run", fallback(paying, again(paying))) == ["charge1", "charge3"]
 
 
-def test_failed_child_does_not_start_anew_after_an_inner_step_with_at_most_once(bed, one_caller, key):
+def test_retry_continues_a_failed_child_with_its_inner_steps(bed, one_caller, key):
     child = bed.key_of(key.cls)
-    call = ask(child, tool(once("pay", draw("pay")), step("fail", "no receipt")))
-    assert "no receipt" in one_caller.failure("call", key.request("retried", draw("x"), call)).reason
-    assert (effects(key), effects(child)) == (["x", "x"], ["pay"])
+    call = ask(child, tool(once("pay", draw("pay")), FAIL_ONCE))
+    assert (values(one_caller, key, "retried", call), effects(child)) == (["pay1"], ["pay"])

@@ -1,9 +1,28 @@
 """Scenarios in which a later attempt or try must not make another key pay again."""
 
+import re
+
 import pytest
-from driver import step, unique_class
+from driver import step, unique_class, wait_until
 from test_live import start_long_call
-from test_steps import FAIL_ONCE, REPORT, ask, caught, draw, durable, effects, once, reports, shared_key
+from test_step_results import forget
+from test_steps import (
+    FAIL_ONCE,
+    REPORT,
+    again,
+    ask,
+    caught,
+    draw,
+    drawn,
+    durable,
+    effects,
+    fallback,
+    independent,
+    once,
+    reports,
+    shared_key,
+    values,
+)
 from test_stored import add, slow, timer, wait_for_failures, wait_for_lines
 
 needs_nodes, slow_with_fakes = pytest.mark.needs_nodes, pytest.mark.slow_with_fakes
@@ -25,20 +44,42 @@ def wallet(bed, language):
 
 
 @slow
-def test_tries_of_a_timer_find_only_the_calls_inside_a_step(bed, one_caller, key, wallet):
-    """Each call has a key of its own, and each kind of call is in a step that fails in the first try."""
-    outside, failed, spent, reader = (bed.key_of(wallet.cls) for _ in range(4))
+@pytest.mark.parametrize("in_step", [False, True], ids=["in-the-method", "in-a-step"])
+def test_tries_of_a_timer_find_all_calls_but_shared_ones(bed, one_caller, key, wallet, in_step):
+    """Each call has a key of its own. The last one fails in the first try."""
+    declined, reader, last = (bed.key_of(wallet.cls) for _ in range(3))
     calls = (
         ask(wallet, CHARGE),
-        caught(ask(failed, CHARGE, FAIL_ONCE)),
-        caught(ask(spent, once("pay", CHARGE), step("fail", "no receipt"))),
+        caught(ask(declined, CHARGE, FAIL_ONCE)),
         ask(reader, CHARGE, method="peek"),
+        ask(last, once("pay", CHARGE), FAIL_ONCE),
     )
-    steps = ask(outside, CHARGE), durable("charge", *calls, FAIL_ONCE), REPORT, DONE
-    one_caller.lines(key, "run", timer(key, "t", "0s", *steps))
+    one_caller.lines(key, "run", timer(key, "t", "0s", *([durable("charge", *calls)] if in_step else calls), DONE))
     wait_for_lines(one_caller, key, 1)
-    assert [len(effects(one)) for one in (outside, wallet, failed, spent, reader)] == [2, 1, 2, 1, 2]
-    assert reports(key)[0][:3] == ["charge2", "charge1", "charge2"]
+    assert [len(effects(one)) for one in (wallet, declined, reader, last)] == [1, 1, 2, 1]
+
+
+@slow
+def test_failed_try_names_the_calls_that_it_has_found_and_the_cures(bed, one_caller, key, wallet):
+    one_caller.lines(key, "run", timer(key, "t", "0s", ask(wallet, CHARGE), step("refuse", "not ready")))
+    wait_for_failures(bed, one_caller, key, 2)
+    shown = str(bed.timers(key)["t"])
+    assert all(text in shown for text in ("not ready", wallet.key, "--call", "--timer", "shared"))
+    one_caller.lines(key, "run", step("cancel-timer", "t"))
+    assert effects(wallet) == ["charge"]
+
+
+@slow
+def test_found_call_whose_result_is_gone_is_not_recorded(new_bed, language):
+    with new_bed() as bed, bed.worker(language, "stored,stored-unrecorded"):
+        bed.cluster.run("settings", "set", "memory-runs=100")  # older runs then move to the history after 15 s
+        key, wallet, caller = bed.key_of("stored"), bed.key_of("stored-unrecorded"), bed.caller(language)
+        steps = caught(ask(wallet, CHARGE)), REPORT, step("retry-after", "2")
+        caller.lines(key, "run", timer(key, "t", "0s", *steps))
+        wait_for_failures(bed, caller, key, 1)
+        caller.ask("many", calls=[wallet.request("run")] * 100)
+        wait_until(lambda: reports(key)[-1] != ["charge1"], "the result was gone")
+        assert reports(key)[-1][0].startswith("error") and effects(wallet) == ["charge"]
 
 
 @slow
@@ -82,29 +123,85 @@ def test_timer_charges_once_although_the_wallet_is_down(bed, language, one_calle
     assert (effects(wallet), reports(key)) == (["charge"], [["charge1"]])
 
 
-# Work that runs at most once, further down
+# Failed calls
+
+
+@pytest.mark.parametrize("goes_on_to", ["step", "call"])
+@pytest.mark.parametrize("in_step", [False, True], ids=["in-the-method", "in-a-step"])
+def test_failure_of_a_call_stays_once_the_method_has_gone_on(bed, one_caller, key, wallet, in_step, goes_on_to):
+    card = bed.key_of(key.cls)
+    other = drawn("wallet") if goes_on_to == "step" else ask(wallet, draw("wallet"))
+    steps = fallback(ask(card, CHARGE, FAIL_ONCE), other), FAIL_ONCE
+    assert values(one_caller, key, "retried", *([durable("pay", *steps)] if in_step else steps)) == ["wallet1"]
+    assert effects(card) == ["charge"]
+
+
+def test_shared_method_takes_the_same_fallback_after_a_failed_call(bed, one_caller, key, wallet):
+    card, other = bed.key_of(key.cls), bed.key_of(key.cls)
+    paying = fallback(ask(card, CHARGE, FAIL_ONCE), ask(other, draw("wallet")))
+    assert values(one_caller, key, "retried", ask(wallet, paying, FAIL_ONCE, method="peek")) == ["wallet1"]
+    assert effects(card) == ["charge"]
+
+
+def test_independent_step_lets_a_retry_continue_its_failed_call(one_caller, key, wallet):
+    mail = caught(independent(durable("mail", ask(wallet, drawn("draft"), draw("send"), FAIL_ONCE))))
+    assert values(one_caller, key, "retried", mail, drawn("next"), FAIL_ONCE) == ["draft1", "send2", "next1"]
+
+
+def test_retry_does_not_continue_a_call_that_a_loop_has_replaced(one_caller, key, wallet):
+    charge = ask(wallet, CHARGE, FAIL_ONCE)
+    paying = again(durable("pay", charge, FAIL_ONCE))
+    assert values(one_caller, key, "retried", fallback(paying, paying)) == ["charge2"]
+    assert effects(wallet) == ["charge"] * 2
+
+
+def test_retry_continues_a_failed_call_after_later_calls_of_its_key(one_caller, key, wallet):
+    refund = ask(wallet, drawn("pay"), step("wait", "go"), FAIL_ONCE, step("read"))
+    run = one_caller.ask("start", key.request("retried", refund))
+    wallet.wait_for_event("pay")
+    one_caller.ask("start", wallet.request("run", add("later")))
+    wallet.file("go").touch()
+    assert one_caller.ask("result", run=run)["values"] == ["pay1", "later"]
+
+
+def test_failure_after_a_found_call_names_the_call_and_the_cure(one_caller, key, wallet):
+    run = one_caller.ask("start", key.request("retried", ask(wallet, CHARGE), step("fail", "no mail")))
+    reason = one_caller.failure("result", run=run).reason
+    assert all(text in reason for text in ("no mail", wallet.key, "--call", f"--run {run}"))
+
+
+def test_continued_call_is_no_timer_and_notes_do_not_pile_up(bed, one_caller, key, wallet):
+    def failure(depth):
+        call = step("fail", "no mail")
+        for _ in range(depth):
+            call = ask(bed.key_of(key.cls), ask(wallet, CHARGE), call)
+        return one_caller.failure("call", key.request("retried", call)).reason
+
+    shallow, deep = failure(3), failure(6)
+    assert "--timer" not in deep and 0 < deep.count("--call") == shallow.count("--call")
+
+
+# Work further down
 
 
 @pytest.mark.parametrize(
-    ("method", "steps", "charges"),
+    ("method", "steps"),
     [
-        ("run", [once("pay", CHARGE)], 1),
-        ("run", [once("pay", CHARGE), step("fail", "no receipt")], 1),
-        ("once", [CHARGE], 1),
-        ("run", [durable("pay", CHARGE)], 2),
+        ("run", [once("pay", CHARGE)]),
+        ("run", [once("pay", CHARGE), step("fail", "no receipt")]),
+        ("once", [CHARGE]),
+        ("run", [durable("pay", CHARGE)]),
     ],
     ids=["step", "step-of-a-failed-call", "method", "plain-step"],
 )
 @pytest.mark.parametrize("depth", [2, 3])
-def test_failed_call_does_not_start_anew_above_work_that_runs_at_most_once(
-    bed, one_caller, key, wallet, method, steps, charges, depth
-):
+def test_continued_call_repeats_no_work_below_it(bed, one_caller, key, wallet, method, steps, depth):
     paying = caught(ask(wallet, *steps, method=method))
     if depth == 3:
         paying = ask(bed.key_of(key.cls), paying)
     refund = ask(bed.key_of(key.cls), paying, step("fail", "no mail"))
     assert "no mail" in one_caller.failure("call", key.request("retried", draw("x"), refund)).reason
-    assert (effects(key), effects(wallet)) == (["x", "x"], ["charge"] * charges)
+    assert (effects(key), effects(wallet)) == (["x", "x"], ["charge"])
 
 
 def test_failed_call_does_not_start_anew_above_an_unfinished_method_with_at_most_once(bed, one_caller, key, wallet):
@@ -128,3 +225,18 @@ def test_operator_repeats_no_call_of_another_key(bed, one_caller, key, wallet, c
     bed.cluster.run("run", command, run)
     wait_for_lines(one_caller, key, 1)
     assert (effects(wallet), reports(key)) == (["charge", "fee"], [["charge1", "fee1"]])
+
+
+@needs_nodes
+def test_retry_makes_only_the_forgotten_call_again(bed, one_caller, key, wallet):
+    steps = ask(wallet, draw("fee")), ask(wallet, CHARGE), REPORT, step("include", "fault"), DONE
+    key.set_steps("fault", step("fail", "no"))
+    run = one_caller.ask("start", key.request("run", *steps))
+    one_caller.failure("result", run=run)
+    key.set_steps("fault", step("fail", "no"))
+    bed.cluster.run("run", "retry", run)
+    shown = wait_until(lambda: re.search(r"--call (\S{36})", bed.cluster.run("run", "logs", run)), "the note came")
+    wait_until(lambda: not forget(bed, "--call", shown[1], "--run", run), "the call had ended")
+    bed.cluster.run("run", "retry", run)
+    wait_for_lines(one_caller, key, 1)
+    assert reports(key)[-1] in (["fee2", "charge1"], ["fee1", "charge2"])

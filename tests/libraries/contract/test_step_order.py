@@ -111,10 +111,11 @@ def test_call_reports_the_steps_that_it_has_left_unused(bed, language, one_calle
 
 def test_used_steps_and_failed_calls_are_not_reported(bed, language, one_caller, key):
     worker, name = bed.shared_worker(language, "stored"), f"pay-{key.key}"
-    one_caller.lines(key, "retried", drawn(name), caught(durable(name, step("fail", "no"))), drawn("a"), FAIL_ONCE)
+    key.set_steps("failing", caught(durable(name, step("fail", "no"))))
+    one_caller.lines(key, "retried", drawn(name), step("include", "failing"), drawn("a"), FAIL_ONCE)
     key.set_steps("first", drawn(name), step("fail", "no"))
     one_caller.failure("call", key.request("retried", step("include", "first"), step("fail", "again")))
-    assert not logged(worker, name)
+    assert len(logged(worker, name)) == 1  # the original error of the step
 
 
 @slow

@@ -9,6 +9,7 @@ from test_steps import (
     REPORT,
     STEP_ID,
     TOO_LARGE,
+    again,
     ask,
     caught,
     draw,
@@ -104,8 +105,8 @@ def test_later_attempt_gets_the_error_of_a_result_that_cannot_be_stored(bed, lan
 
 
 def test_next_use_after_such_a_result_runs_the_function_with_the_same_id(one_caller, key):
-    steps = caught(durable("notify", STEP_ID, TOO_LARGE)), durable("notify", STEP_ID, draw("post")), FAIL_ONCE
-    run = one_caller.ask("start", key.request("retried", *steps))
+    steps = caught(durable("notify", STEP_ID, TOO_LARGE)), again(durable("notify", STEP_ID, draw("post")))
+    run = one_caller.ask("start", key.request("retried", *steps, FAIL_ONCE))
     error, value = one_caller.ask("result", run=run)["values"]
     assert error.startswith("error") and value == "post1"
     assert effects(key) == [*[f"id={id_of(run, 'notify')}"] * 2, "post"]

@@ -27,6 +27,15 @@ def once(name, *steps):
     return step("step-once", name, steps=steps)
 
 
+def again(use):
+    """Returns a step with the option retry."""
+    return use | {"retry": True}
+
+
+def independent(use):
+    return use | {"independent": True}
+
+
 def draw(word):
     return step("draw", word)
 
@@ -134,7 +143,7 @@ def test_steps_run_in_parallel(one_caller, key):
 
 def test_error_does_not_advance_the_count(one_caller, key):
     name = "pay é😀:1"
-    failing, working = durable(name, STEP_ID, step("refuse", "no")), durable(name, STEP_ID, draw("a"))
+    failing, working = durable(name, STEP_ID, step("refuse", "no")), again(durable(name, STEP_ID, draw("a")))
     run = one_caller.ask("start", key.request("retried", caught(failing), working, caught(failing), FAIL_ONCE))
     assert result_values(one_caller, run) == ["a1", "a2", "refused sold_out no"]  # the first step now finds a value
     first, second, third = (f"id={id_of(run, name, count)}" for count in (1, 2, 3))
@@ -159,7 +168,9 @@ def test_name_of_a_running_step_is_refused(one_caller, key):
 
 
 @pytest.mark.parametrize(
-    ("method", "misplaced"), [("peek", drawn("a")), ("run", STEP_ID)], ids=["shared", "id-outside"]
+    ("method", "misplaced"),
+    [("peek", drawn("a")), pytest.param("run", STEP_ID, marks=pytest.mark.languages("python", "go"))],
+    ids=["shared", "id-outside"],
 )
 def test_misplaced_step_is_refused(one_caller, key, method, misplaced):
     reason = one_caller.failure("call", key.request(method, misplaced)).reason.lower()
@@ -173,10 +184,21 @@ def test_step_in_a_hook_is_refused(one_caller, plain_key):
     assert effects(plain_key) == ["loaded", "b"]
 
 
+def test_method_that_returns_waits_for_its_running_step(bed, one_caller, key):
+    mail = durable("mail", step("mark", "in"), step("sleep", "100"), draw("mail"))
+    run = one_caller.ask("start", key.request("run", step("detach", "ended", steps=[mail]), step("wait", "in")))
+    one_caller.ask("result", run=run)
+    assert effects(key) == ["mail"]
+    if bed.has_nodes:
+        assert "mail" in bed.cluster.run("run", "steps", run)
+
+
+@slow
+@pytest.mark.slow_with_fakes
 def test_step_that_outlives_its_method_disturbs_no_later_call(one_caller, key):
     running = step("detach", "ended", steps=[durable("a", *hold()), draw("returned")])
     late = step("detach", "refused", steps=[step("wait", "go"), drawn("late")])
-    one_caller.lines(key, "run", running, late, step("wait", "in"))
+    one_caller.lines(key, "run", running, late, step("wait", "in"))  # returns after the 10 s for running steps
     steps = durable("a", step("mark", "go"), step("wait", "ended"), step("wait", "refused"), draw("a")), add("1")
     assert values(one_caller, key, "retried", *steps, FAIL_ONCE) == ["a1"]
     assert "late" not in effects(key) and "returned" not in effects(key)
@@ -222,7 +244,7 @@ def test_steps_of_a_call_are_limited_in_number_and_size(one_caller, key):
 
 
 def test_step_with_at_most_once_keeps_its_value_or_its_error(one_caller, key):
-    refused, failed = (caught(once("a", draw("a"), step(how, "no money"))) for how in ("refuse", "fail"))
+    refused, failed = (caught(once(how, draw("a"), step(how, "no money"))) for how in ("refuse", "fail"))
     found = values(one_caller, key, "retried", refused, failed, once("a", draw("a")), FAIL_ONCE)
     assert (found, effects(key)) == (["refused sold_out no money", "error no money", "a3"], ["a"] * 3)
 
@@ -233,11 +255,9 @@ def test_stored_error_fails_each_attempt(one_caller, key):
     assert "no money" in error.reason and effects(key) == ["x", "a", "x"]
 
 
-def test_function_without_an_outcome_is_interrupted_in_the_same_attempt(one_caller, key):
-    too_large = caught(once("a", draw("a"), TOO_LARGE))
-    run = one_caller.ask("start", key.request("run", too_large, caught(once("a", draw("a"))), caught(drawn("a"))))
-    assert result_values(one_caller, run)[1:] == [f"interrupted a {id_of(run, 'a')}"] * 2
-    assert effects(key) == ["a"]
+def test_function_without_an_outcome_is_interrupted_in_the_next_attempt(one_caller, key):
+    run = one_caller.ask("start", key.request("retried", caught(once("a", draw("a"), TOO_LARGE)), FAIL_ONCE))
+    assert (result_values(one_caller, run), effects(key)) == ([f"interrupted a {id_of(run, 'a')}"], ["a"])
 
 
 def test_failed_method_waits_for_its_running_step_with_at_most_once(one_caller, key):
@@ -301,17 +321,18 @@ def test_step_that_runs_again_finds_its_calls_only_in_a_later_attempt(bed, one_c
     call = step("call", call=account.request("run", add("1")))
     one_caller.lines(key, "retried", durable("a", call, FAIL_ONCE))
     assert len(stored_lines(one_caller, account)) == 1
-    one_caller.lines(key, "run", caught(durable("a", call, step("fail", "no"))), durable("a", call), durable("b", call))
+    loop = caught(durable("a", call, step("fail", "no"))), again(durable("a", call))
+    one_caller.lines(key, "run", *loop, durable("b", call))
     assert len(stored_lines(one_caller, account)) == 4
 
 
 @pytest.mark.parametrize("kind", [once, durable], ids=["at-most-once", "plain"])
-def test_failed_child_starts_anew_unless_it_has_begun_a_step_with_at_most_once(bed, one_caller, key, kind):
+def test_retry_continues_a_failed_child_with_its_steps(bed, one_caller, key, kind):
     child = bed.key_of(key.cls)
-    call = step("call", call=child.request("run", kind("pay", draw("pay")), step("fail", "no receipt")))
-    assert "no receipt" in one_caller.failure("call", key.request("retried", draw("x"), call)).reason
-    payments = 1 if kind is once else 2
-    assert (effects(key), effects(child)) == (["x", "x"], ["pay"] * payments)
+    call = ask(child, kind("pay", draw("pay")), durable("receipt", STEP_ID, FAIL_ONCE))
+    assert values(one_caller, key, "retried", draw("x"), call) == ["x2", "pay1"]
+    paid, first, second = effects(child)
+    assert (paid, first) == ("pay", second)
 
 
 # Timers

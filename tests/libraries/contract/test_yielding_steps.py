@@ -1,7 +1,7 @@
 """Scenarios for steps whose function yields items."""
 
 import pytest
-from driver import WAIT_SECONDS, step, unique_class, wait_until
+from driver import WAIT_SECONDS, step, unique_class
 from test_inner_steps import PAY, draws, ids, inner_id, tool
 from test_step_errors import DONE
 from test_step_order import mark
@@ -11,13 +11,13 @@ from test_steps import (
     MIB,
     REPORT,
     STEP_ID,
+    again,
     caught,
     draw,
     drawn,
     effects,
     id_of,
     last_attempt,
-    logged,
     needs_fake,
     needs_nodes,
     reports,
@@ -176,12 +176,16 @@ def test_count_advances_after_a_break_at_the_last_item(one_caller, key):
     )
 
 
-def test_error_after_the_loop_was_left_is_only_logged(bed, language, one_caller, key):
-    worker, name = bed.shared_worker(language, "stored"), f"model-{key.key}"
-    answer = yielding(*SLOW_ANSWER, step("fail", "cut off"), name=name, a1=[mark("left"), BREAK])
-    assert values(one_caller, key, "run", answer, drawn("next")) == ["a1", "next1"]
-    [warning] = wait_until(lambda: logged(worker, name), "the worker warned")
-    assert "cut off" in warning
+def test_error_after_the_loop_was_left_fails_the_call(one_caller, key):
+    answer = yielding(*SLOW_ANSWER, step("fail", "cut off"), a1=[mark("left"), BREAK])
+    assert "cut off" in one_caller.failure("call", key.request("run", answer, DONE)).reason
+    assert not stored_lines(one_caller, key)
+
+
+def test_error_after_the_loop_was_left_fails_the_outer_step(one_caller, key):
+    answer = yielding(*SLOW_ANSWER, step("fail", "cut off"), a1=[mark("left"), BREAK])
+    [error] = values(one_caller, key, "run", caught(tool(answer)))
+    assert error.startswith("error") and "cut off" in error
 
 
 # Errors
@@ -194,7 +198,7 @@ def test_loop_gets_the_items_before_an_error_and_a_retry_runs_the_function_again
 
 def test_loop_that_retries_the_step_keeps_its_id(one_caller, key):
     answer = yielding(STEP_ID, A, FAIL_ONCE)
-    run = one_caller.ask("start", key.request("run", caught(answer), answer))
+    run = one_caller.ask("start", key.request("run", caught(answer), again(answer)))
     assert (result_values(one_caller, run), ids(key)) == (["error first attempt", "a2"], [id_of(run, "model")] * 2)
 
 

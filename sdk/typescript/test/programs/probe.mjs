@@ -80,24 +80,29 @@ function useQueue(key, name, executeInner) {
   const call = limpet.currentCall();
   const outcome = enqueue(async () => {
     note(key, `call=${call.id} user=${call.user ?? ''}`);
-    return name ? call.step(name, executeInner, { atMostOnce: true }) : call.run(executeInner);
+    return name ? call.step(name, executeInner, { atMostOnce: true }) : call.run(() => executeInner());
   });
   writeFileSync(fileOf(key, 'queued'), '');
   return outcome;
 }
 
-/** execute executes a step that all classes have for the scenarios of `limpet.step`, or else one of the class's `own`. */
-async function execute(instance, own, { do: action, text, call, steps = [], body }, result) {
+/**
+ * execute executes a step that all classes have for the scenarios of `call.step`, or else one of the class's `own`.
+ * `running` is the argument of the innermost step's function.
+ */
+async function execute(instance, own, { do: action, text, call, steps = [], body, ...flags }, result, running) {
   const { key } = instance;
+  const options = { atMostOnce: action.endsWith('-once'), retry: flags.retry, independent: flags.independent };
   const put = (values) => {
     result.values ??= [];
     for (const value of values) result.values.push(value);
   };
-  const executeAll = async (all) => {
+  const executeAll = async (all, innermost = running) => {
     const inner = { values: [] };
-    for (const one of all) await execute(instance, own, one, inner);
+    for (const one of all) await execute(instance, own, one, inner, innermost);
     return inner;
   };
+  const executeInner = (innermost) => executeAll(steps, innermost);
   const attempt = async () => {
     const { signal } = instance;
     try {
@@ -111,21 +116,21 @@ async function execute(instance, own, { do: action, text, call, steps = [], body
   switch (action) {
     case 'step':
     case 'step-once':
-      return put((await limpet.step(text, () => executeAll(steps), { atMostOnce: action === 'step-once' })).values);
+      return put((await limpet.currentCall().step(text, executeInner, options)).values);
     case 'handle':
       return handles.set(key, limpet.currentCall());
     case 'handle-step':
-      return put((await handles.get(key).step(text, () => executeAll(steps))).values);
+      return put((await handles.get(key).step(text, executeInner)).values);
     case 'yielding':
     case 'yielding-once': {
-      const generate = async function* () {
-        for (const one of steps) yield* one.do === 'nan' ? [Number.NaN] : (await executeAll([one])).values;
+      const generate = async function* (innermost) {
+        for (const one of steps) yield* one.do === 'nan' ? [Number.NaN] : (await executeAll([one], innermost)).values;
       };
-      for await (const item of limpet.yieldingStep(text, generate, { atMostOnce: action === 'yielding-once' })) {
+      for await (const item of limpet.currentCall().yieldingStep(text, generate, options)) {
         put([item]);
         for (const one of body[item] ?? []) {
           if (one.do === 'break') return;
-          await execute(instance, own, one, result);
+          await execute(instance, own, one, result, running);
         }
       }
       return;
@@ -146,7 +151,7 @@ async function execute(instance, own, { do: action, text, call, steps = [], body
     case 'read':
       return put(instance.state.lines);
     case 'step-id':
-      return note(key, `id=${limpet.stepId()}`);
+      return note(key, `id=${running.id}`);
     case 'try':
       return put(await attempt());
     case 'together':
@@ -171,7 +176,7 @@ async function execute(instance, own, { do: action, text, call, steps = [], body
     case 'race':
       return put((await Promise.race(steps.map((one) => executeAll([one])))).values);
     case 'queue':
-      return put((await useQueue(key, text, () => executeAll(steps))).values);
+      return put((await useQueue(key, text, executeInner)).values);
     case 'list':
       return useList(instance, text, put, async () => put((await executeAll(steps)).values));
     case 'write':
@@ -309,7 +314,7 @@ class Probe extends limpet.Stateful {
     add: (text) => this.lines.push(text),
     stream: (text) => this.stream(text),
     value: (json) => this.stream(JSON.parse(json)),
-    user: () => note(this.key, `user=${limpet.currentUser() ?? ''}`),
+    user: () => note(this.key, `user=${limpet.currentCall().user ?? ''}`),
     crash: (text) => Promise.reject(text),
     outlast: () => once(this.signal, 'abort'),
     'run-id': () => this.stream(this.runId),
@@ -471,8 +476,8 @@ class StoredProbe extends limpet.Stored {
     constant: () => Object.assign(this.state, { lines: constant }),
     twice: () => Object.assign(this.state, { other: this.state.lines }),
     charge: (_, call) => {
-      note(this.key, `id=${limpet.currentCallId()}`);
-      return methodOf({ ...call, idempotency_key: limpet.currentCallId() })(call.argument);
+      note(this.key, `id=${limpet.currentCall().id}`);
+      return methodOf({ ...call, idempotency_key: limpet.currentCall().id })(call.argument);
     },
     'retry-after': (seconds) => Promise.reject(new limpet.RetryAfterError('not yet', { after: `${seconds}s` })),
     unordered: (_, call) => {
@@ -483,7 +488,7 @@ class StoredProbe extends limpet.Stored {
     destroy: () => this.destroy(),
     publish: (json) => this.publish(JSON.parse(json)),
     cursor: (_text, _call, result) => Object.assign(result, { cursor: this.cursor }),
-    user: () => note(this.key, `user=${limpet.currentUser() ?? ''}`),
+    user: () => note(this.key, `user=${limpet.currentCall().user ?? ''}`),
   };
 }
 

@@ -42,20 +42,21 @@ func (r stepRunner[Out]) executeAll(ctx limpet.Context, steps []step, out *Out) 
 
 func (r stepRunner[Out]) execute(ctx limpet.Context, s step, out *Out) (values []string, _ error) {
 	switch s.Do {
-	case "step":
+	case "step", "step-once":
 		return r.takeStep(ctx, s)
-	case "step-once":
-		return r.takeStep(ctx, s, limpet.AtMostOnce())
+	case "within":
+		limit, _ := strconv.Atoi(s.Text) // the driver has formatted it
+		limited, cancel := context.WithTimeout(ctx, time.Duration(limit)*time.Millisecond)
+		defer cancel()
+		return r.takeStep(limited, s.Steps[0])
 	case "handle":
 		handles.Store(r.probe.Key, ctx)
 		return nil, nil
 	case "handle-step":
 		handle, _ := handles.Load(r.probe.Key)
 		return r.takeStep(handle.(limpet.Context), s) //nolint:forcetypeassert // only "handle" stores values
-	case "yielding":
+	case "yielding", "yielding-once":
 		return nil, r.loopOverStep(ctx, s, out)
-	case "yielding-once":
-		return nil, r.loopOverStep(ctx, s, out, limpet.AtMostOnce())
 	case "numbers", "sizes", "chunk":
 		return r.executeWithSizes(ctx, s)
 	case "draw":
@@ -126,15 +127,28 @@ type gatewayError struct {
 
 func (e *gatewayError) Error() string { return e.message }
 
-func (r stepRunner[Out]) takeStep(ctx limpet.Context, s step, options ...limpet.StepOption) ([]string, error) {
+func (s step) options() (options []limpet.StepOption) {
+	if strings.HasSuffix(s.Do, "-once") {
+		options = append(options, limpet.AtMostOnce())
+	}
+	if s.Retry {
+		options = append(options, limpet.Retry())
+	}
+	if s.Independent {
+		options = append(options, limpet.Independent())
+	}
+	return options
+}
+
+func (r stepRunner[Out]) takeStep(ctx context.Context, s step) ([]string, error) {
 	out, err := limpet.Step(ctx, s.Text, func(ctx context.Context) (inner Out, err error) {
 		err = r.executeAll(ctx.(limpet.Context), s.Steps, &inner) //nolint:forcetypeassert // Step promises this type
 		return inner, err
-	}, options...)
+	}, s.options()...)
 	return *r.values(&out), err
 }
 
-func (r stepRunner[Out]) loopOverStep(ctx limpet.Context, s step, out *Out, options ...limpet.StepOption) error {
+func (r stepRunner[Out]) loopOverStep(ctx limpet.Context, s step, out *Out) error {
 	generate := func(ctx context.Context, yield func(any) error) error {
 		for _, one := range s.Steps {
 			if err := r.yieldValues(ctx.(limpet.Context), one, yield); err != nil { //nolint:forcetypeassert // as for Step
@@ -143,7 +157,7 @@ func (r stepRunner[Out]) loopOverStep(ctx limpet.Context, s step, out *Out, opti
 		}
 		return nil
 	}
-	for item, err := range limpet.YieldingStep(ctx, s.Text, generate, options...) {
+	for item, err := range limpet.YieldingStep(ctx, s.Text, generate, s.options()...) {
 		if err != nil {
 			return err
 		}

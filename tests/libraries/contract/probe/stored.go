@@ -280,6 +280,7 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 		}, options)
 		addLiveMethods(class, (*folderProbe).run, (*folderProbe).peek)
 		limpet.NewMethod(class, "run", (*folderProbe).run)
+		limpet.NewMethod(class, "retried", (*folderProbe).run, limpet.WithRetries(1))
 		return class
 	}
 	class := limpet.NewClass(c, qualify(name), func() *storedProbe { return &storedProbe{client: c, version: version} }, options)

@@ -31,6 +31,9 @@ type step struct {
 	Steps []step   `json:"steps,omitempty"`
 	// Body has the steps that the loop over a yielding step executes after an item.
 	Body map[string][]step `json:"body,omitempty"`
+	// Retry and Independent are options of [limpet.Step].
+	Retry       bool `json:"retry,omitempty"`
+	Independent bool `json:"independent,omitempty"`
 }
 
 type result struct {
