@@ -17,6 +17,7 @@ from limpet._base._step_name import Identity
 from limpet._base._step_text import StepText
 from limpet._base._times import CallTimes
 from limpet._declare import Class, Method, PortOptions
+from limpet._errors import Refusal
 from limpet._state._key_state import Commit, KeyState, StateView
 from limpet._state._lists import Lists
 
@@ -130,7 +131,12 @@ class ChildCall(NamedTuple):
     """A call that a method or step has made to another key."""
 
     title: str
-    earlier: ChildKey | None  # set if the call finds the run of an earlier attempt
+    earlier: ChildKey | None  # set if an earlier attempt has made the call
+
+    @property
+    def found(self) -> ChildKey | None:
+        """The earlier call, unless a new run continues it."""
+        return None if self.earlier and self.earlier.is_continued else self.earlier
 
 
 # The positions of the calls that earlier attempts have made, in ascending order; see `_child_keys`.
@@ -300,7 +306,7 @@ class Scope:
     is_stopping: Callable[[], bool] = bool  # in a method, reports whether its worker is stopping
     has_failed: bool = False  # true once the method or the step's function has raised an error or a cancellation
     has_returned: bool = False  # true while it only waits for its running steps, and afterwards
-    was_refused: bool = False  # true once it has got a `Refusal`
+    refusal: Refusal | None = None  # the first that this function has got, or in a method, that the attempt has got
     refused_steps: set[str] = field(default_factory=set)  # the names in the warnings about steps that came too late
     step_counts: dict[str, int] = field(default_factory=dict)  # the outcomes that this execution has used, by name
     failed_steps: dict[str, bool] = field(default_factory=dict)  # by name; true for a step with `at_most_once`
@@ -347,6 +353,10 @@ class StepScope(Scope):
     @property
     def is_open(self) -> bool:
         return self._pid is not None and self.parent.is_open
+
+
+def method_of(scope: Scope) -> Scope:
+    return scope.method if isinstance(scope, StepScope) else scope
 
 
 def record_chunk(scope: Scope, chunk: str | None) -> None:

@@ -74,14 +74,16 @@ async def test_handle_from_a_step_belongs_to_that_step() -> None:
         assert len({await keys.run(lambda _: limpet.step("pay", pay), user) for user in USERS}) == len(USERS)
 
 
-async def test_handle_of_the_method_warns_once_inside_a_step(caplog: pytest.LogCaptureFixture) -> None:
+async def test_handle_of_the_method_warns_once_in_a_task_that_a_step_has_started(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def method(_: Any) -> None:
         call = limpet.current_call()
 
         async def pay() -> None:
             for _ in range(2):
                 with pytest.raises(RuntimeError, match="only in the function of a step"):
-                    await call.run(limpet.step_id)
+                    await asyncio.create_task(call.run(limpet.step_id))
 
         await call.step("pay", pay)
 
@@ -184,7 +186,7 @@ async def test_job_of_a_failed_step_does_not_repeat_the_call_of_its_retry(end: s
         async def order(self) -> None:
             with pytest.raises((ValueError, TimeoutError)):
                 await asyncio.wait_for(limpet.step("pay", pay), 1)
-            await limpet.step("pay", pay)
+            await limpet.step("pay", pay, retry=True)
 
     async with FakeCluster(app):
         await asyncio.gather(queue.add(lambda: asyncio.sleep(5)), Shop.key("ann").order())

@@ -155,8 +155,8 @@ async def test_result_above_max_message_fails_without_a_commit() -> None:
         assert await limpet.read_state(Job, "a") == {"size": 4_000_000}
 
 
-@pytest.mark.parametrize(("end", "calls"), [("fails", 2), ("is spent", 1), ("is shared", 2)])
-async def test_fate_of_a_call_is_decided_when_the_next_try_of_its_timer_starts(end: str, calls: int) -> None:
+@pytest.mark.parametrize("end", ["fails", "fails after a payment", "is shared"])
+async def test_fate_of_a_call_is_decided_when_the_next_try_of_its_timer_starts(end: str) -> None:
     shops, may_end, started = limpet.App(), asyncio.Event(), []
 
     @shops.stateful()
@@ -174,7 +174,7 @@ async def test_fate_of_a_call_is_decided_when_the_next_try_of_its_timer_starts(e
         @limpet.method(shared=end == "is shared")
         async def pay(self) -> None:
             await may_end.wait()
-            if end == "is spent":
+            if end == "fails after a payment":
                 await limpet.step("pay", asyncio.sleep, 0, at_most_once=True)
             raise ValueError
 
@@ -187,4 +187,5 @@ async def test_fate_of_a_call_is_decided_when_the_next_try_of_its_timer_starts(e
                 await started[0].result()
         await cluster.advance("2s")
         may_end.set()
-    assert (len(started), len({call.run_id for call in started})) == (2, calls)
+        first, second = (cluster._runs[call.run_id][1] for call in started)
+    assert first.id != second.id and (second.call_id == first.id) == (end != "is shared")

@@ -37,7 +37,7 @@ def test_names_with_colons_keep_their_outer_steps() -> None:
     assert quote_name(name) == "'c' in '3:b' in 'a:1' (count 2)"
 
 
-async def test_interruption_passes_through_the_outer_step_as_an_exact_copy(caplog: pytest.LogCaptureFixture) -> None:
+async def test_interruption_passes_through_the_outer_step_as_a_copy(caplog: pytest.LogCaptureFixture) -> None:
     errors = []
 
     async def tool() -> None:
@@ -56,7 +56,7 @@ async def test_interruption_passes_through_the_outer_step_as_an_exact_copy(caplo
         await keys.run(method)
     errors.append(pickle.loads(pickle.dumps(errors[0])))
     assert len(errors) == 3 and len({(type(one), one.name, one.step_id, str(one)) for one in errors}) == 1
-    assert errors[0].name == "pay" and "'pay' in 'tool'" in str(errors[0]) and caplog.messages == []
+    assert errors[0].name == "pay" and "'pay' in 'tool'" in str(errors[0]) and len(caplog.messages) == 1
 
 
 async def test_retried_outer_step_stores_no_errors_and_repeats_no_inner_outcome() -> None:
@@ -73,7 +73,7 @@ async def test_retried_outer_step_stores_no_errors_and_repeats_no_inner_outcome(
     async def method(_: Any) -> None:
         for _ in range(3):
             with contextlib.suppress(Declined):
-                await limpet.step("tool", tool)
+                await limpet.step("tool", tool, retry=True)
         await limpet.step("end", nothing)
 
     async with keys_of(dict) as keys:
@@ -93,7 +93,7 @@ async def test_later_attempt_takes_no_fallback_of_a_retried_execution(replays_ca
 
     async def tool(is_card_declined: bool) -> None:
         try:
-            await limpet.step("card", pay, "card", is_card_declined)
+            await limpet.step("card", pay, "card", is_card_declined, independent=True)
         except Declined:
             await limpet.step("wallet", pay, "wallet", not replays_card_error or len(attempts) > 1)
 
@@ -105,7 +105,7 @@ async def test_later_attempt_takes_no_fallback_of_a_retried_execution(replays_ca
             keys.cluster.kill_worker_after_step("wallet", stored=False)
         with pytest.raises(Declined):
             await limpet.step("tool", tool, True)
-        await limpet.step("tool", tool, False)
+        await limpet.step("tool", tool, False, retry=True)
 
     async with keys_of(dict) as keys:
         await keys.run(method)
@@ -125,7 +125,7 @@ async def test_replayed_outer_error_consumes_the_inner_errors_and_calls_before_i
 
     async def tool() -> None:
         try:
-            await limpet.step("pay", pay)
+            await limpet.step("pay", pay, independent=True)
         except Declined:
             await limpet.step("note", nothing)
             raise
@@ -134,7 +134,7 @@ async def test_replayed_outer_error_consumes_the_inner_errors_and_calls_before_i
         with pytest.raises(Declined):
             await limpet.step("tool", tool)
         await limpet.step("refresh", nothing)
-        await limpet.step("tool", tool)
+        await limpet.step("tool", tool, retry=True)
         seen.append(len(runs))
 
     async with keys_of(dict) as keys:
@@ -169,7 +169,7 @@ async def test_depth_is_limited() -> None:
 
 @pytest.mark.parametrize("fails", [False, True])
 @in_virtual_time
-async def test_only_a_failed_function_waits_for_its_inner_steps(fails: bool, caplog: pytest.LogCaptureFixture) -> None:
+async def test_function_waits_for_its_inner_steps(fails: bool, caplog: pytest.LogCaptureFixture) -> None:
     tasks = []
 
     async def tool() -> None:
@@ -185,9 +185,8 @@ async def test_only_a_failed_function_waits_for_its_inner_steps(fails: bool, cap
 
     async with keys_of(dict) as keys:
         seconds, outcome = await keys.run(method)
-        assert stored_steps(keys) == [("1:tool\0pay" if fails else "tool", "DONE")]
-    assert (seconds, "outlived the step 'tool'" in str(outcome)) == ((3, False) if fails else (1, True))
-    assert len(caplog.messages) == (not fails)
+        assert stored_steps(keys) == [("1:tool\0pay", "DONE"), *[("tool", "DONE")] * (not fails)]
+    assert (seconds, outcome, len(caplog.messages)) == (3, None, fails)
 
 
 @in_virtual_time

@@ -38,8 +38,8 @@ class Bank:
         self.events.append(means)
         return means
 
-    async def step(self, means: str) -> str:
-        return await limpet.step(means, self.pay, means)
+    async def step(self, means: str, *, independent: bool = False) -> str:
+        return await limpet.step(means, self.pay, means, retry=True, independent=independent)
 
     async def pay_with_fallback(self, _: object = None) -> str:
         try:
@@ -69,7 +69,7 @@ async def test_fallback_is_taken_again_after_a_lost_worker() -> None:
 
 @pytest.mark.parametrize("failure", ["error", "timeout"])
 @in_virtual_time
-async def test_error_is_forgotten_after_a_failed_attempt(failure: str) -> None:
+async def test_independent_error_is_forgotten_after_a_failed_attempt(failure: str) -> None:
     app, bank = limpet.App(), Bank(card=1)
 
     @app.stateful()
@@ -77,7 +77,7 @@ async def test_error_is_forgotten_after_a_failed_attempt(failure: str) -> None:
         @limpet.method(retries=1)
         async def order(self) -> str:
             try:
-                return await bank.step("card")
+                return await bank.step("card", independent=True)
             except Declined:
                 await bank.step("alert")
                 await asyncio.sleep(3600 if failure == "timeout" else 0)
@@ -137,26 +137,21 @@ async def test_error_is_stored_before_a_call_and_calls_keep_their_order(how: str
 
 
 @pytest.mark.parametrize(
-    ("case", "words"),
-    [("inexact", "would lack args"), ("many", "1000 errors"), ("large", "1048576 bytes")],
+    ("case", "words"), [("one name", "1000 errors"), ("many names", "1000 errors"), ("large", "1048576 bytes")]
 )
-async def test_error_that_cannot_be_stored_is_a_warning(
-    case: str, words: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    errors = {"inexact": Declined(object()), "large": Declined("x" * 40_000)}
-    bank = Bank(errors.get(case), card={"many": 1001, "large": 20}.get(case, 2))
+async def test_errors_beyond_the_limits_fail_the_call(case: str, words: str, caplog: pytest.LogCaptureFixture) -> None:
+    names = {"one name": ["card"] * 1001, "many names": list(map(str, range(1001))), "large": ["card"] * 40}[case]
+    bank = Bank(Declined("x" * 16_000) if case == "large" else None, **dict.fromkeys(names, 2000))
 
-    async def method(self: Any) -> None:
-        for _ in range(2):
-            for _ in range(max(bank.failures["card"] - (case == "inexact"), 1)):
-                with contextlib.suppress(Declined):
-                    await bank.step("card")
-            await bank.step("wallet")
+    async def method(_: Any) -> None:
+        for name in *names, "wallet", "cash":
+            with contextlib.suppress(Exception):
+                await bank.step(name)
 
     async with keys_of(dict) as keys:
-        await keys.run(method)
-    [line] = caplog.messages
-    assert "'card' isn't stored" in line and words in line and bank.events.count("wallet") == 2
+        with pytest.raises(limpet.CallError, match=f"can't be stored.*{words}") as caught:
+            await keys.run(method)
+    assert (caught.value.code, len(bank.events), len(caplog.messages)) == ("limpet.state_limit", len(names), 20)
 
 
 async def test_parallel_steps_that_fail_together_can_be_retried_at_once() -> None:
@@ -334,8 +329,8 @@ async def test_calls_are_found_in_any_order(place: str) -> None:
     assert [key[37:] if place == "step" else key for key in keys] == expected  # the form of stored keys
 
 
-@pytest.mark.parametrize(("end", "expected"), [("kill", ["-card", "wallet"]), ("error", ["-card", "wallet", "-card"])])
-async def test_failed_call_starts_anew_only_after_a_failed_attempt(end: str, expected: list[str]) -> None:
+@pytest.mark.parametrize("end", ["kill", "error"])
+async def test_failed_call_keeps_its_failure_once_the_method_has_gone_on(end: str) -> None:
     app, events, attempts = limpet.App(), [], itertools.count()
 
     @app.stateful()
@@ -357,15 +352,18 @@ async def test_failed_call_starts_anew_only_after_a_failed_attempt(end: str, exp
         if end == "kill":
             cluster.kill_worker_after_step("end")
         await Shop.key("k").order()
-    assert events == expected
+    assert events == ["-card", "wallet"]
 
 
 @pytest.mark.parametrize(
-    ("wallet", "starts"), [("slow", 1), ("done", 1), ("fails", 3), ("spent", 1), ("shared", 3), ("outside", 3)]
+    ("wallet", "starts"), [("slow", 1), ("done", 1), ("fails", 3), ("spent", 3), ("shared", 3), ("outside", 1)]
 )
 @in_virtual_time
-async def test_tries_of_a_timer_find_the_calls_inside_a_step(wallet: str, starts: int) -> None:
-    app, runs = limpet.App(), set()
+async def test_tries_of_a_timer_find_or_continue_its_calls(wallet: str, starts: int) -> None:
+    app, runs, paid = limpet.App(), set(), []
+
+    async def pay_once() -> None:
+        paid.append(1)
 
     @app.stateful()
     class Shop(limpet.Stored[dict]):
@@ -373,7 +371,7 @@ async def test_tries_of_a_timer_find_the_calls_inside_a_step(wallet: str, starts
         async def charge(self) -> None:
             runs.add(self.run_id)
             if wallet == "spent":
-                await limpet.step("pay", asyncio.sleep, 0, at_most_once=True)
+                await limpet.step("pay", pay_once, at_most_once=True)
             await asyncio.sleep(1000 if wallet == "slow" else 0)
             assert wallet not in ("fails", "spent")
 
@@ -392,11 +390,11 @@ async def test_tries_of_a_timer_find_the_calls_inside_a_step(wallet: str, starts
         await cluster.advance("7s")
         assert cluster.timers(Shop, "k")["pay"].failures == 3
         await asyncio.sleep(5000)  # for the calls that wait at the wallet
-        assert len(runs) == starts
+        assert (len(runs), len(paid)) == (starts, wallet == "spent")
 
 
-@pytest.mark.parametrize(("wallet", "payments"), [("step", 1), ("method", 1), ("ordinary", 2)])
-async def test_failed_call_with_a_payment_below_it_does_not_start_anew(wallet: str, payments: int) -> None:
+@pytest.mark.parametrize("wallet", ["step", "method", "ordinary"])
+async def test_failed_call_with_a_payment_below_it_does_not_start_anew(wallet: str) -> None:
     app, paid = limpet.App(), []
 
     @app.stateful()
@@ -419,7 +417,7 @@ async def test_failed_call_with_a_payment_below_it_does_not_start_anew(wallet: s
     async with FakeCluster(app):
         with pytest.raises(limpet.CallError, match="Declined"):
             await Shop.key("k").order()
-    assert len(paid) == payments
+    assert len(paid) == 1
 
 
 # Unused steps
@@ -446,7 +444,7 @@ async def test_unused_steps_are_reported(
     async with keys_of(dict) as keys:
         keys.cluster.kill_worker_after_step("b")
         await keys.run(method)
-    assert [f"unused: {unused};" in line for line in caplog.messages] == [True] * bool(unused)
+    assert [f"unused: {unused};" in line for line in caplog.messages[1:]] == [True] * bool(unused)
     assert reports == [3 - len(names)] * bool(unused)
 
 

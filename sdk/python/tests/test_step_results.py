@@ -136,8 +136,8 @@ async def test_blocking_function_keeps_its_result_after_a_cancellation(limit: st
         paying = asyncio.create_task(limpet.step("pay", pay, cancel, at_most_once=at_most_once))
         await asyncio.wait([paying])
         assert paying.cancelled()
-        if limit == "of the step":
-            assert await limpet.step("pay", pay, cancel, at_most_once=at_most_once) == "receipt"
+        if limit == "of the step" and not at_most_once:
+            assert await limpet.step("pay", pay, cancel, retry=True) == "receipt"
 
     async with shop_with(order) as (cluster, shop):
         with pytest.raises(limpet.CallError) if limit == "of the call" else contextlib.nullcontext():
@@ -215,7 +215,7 @@ async def test_next_use_after_an_unstorable_result_runs_with_the_same_id() -> No
     async def order(_: Any) -> None:
         with pytest.raises(limpet.StateError):
             await limpet.step("draw", draw)
-        seen.append(await limpet.step("draw", draw))
+        seen.append(await limpet.step("draw", draw, retry=True))
         await limpet.step("end", asyncio.sleep, 0)
 
     async with shop_with(order) as (cluster, shop):

@@ -1,7 +1,6 @@
 """The types, functions and errors of `limpet.step`. The contract has the rules that all libraries share."""
 
 import asyncio
-import contextlib
 import enum
 import functools
 import itertools
@@ -25,6 +24,7 @@ from limpet._task import StepRecord, StepStatus
 from limpet.testing import FakeCluster, _fake_cluster
 from pydantic import BaseModel, Discriminator, SecretStr, TypeAdapter, ValidationError
 from scripted import keys_of
+from virtual_time import in_virtual_time
 
 NOW = datetime(2030, 1, 2, 3, 4, 5, 6, UTC)
 
@@ -227,8 +227,7 @@ async def test_plain_function_runs_in_a_thread_with_its_step_id() -> None:
     assert first == second and len(set(first)) == 2
 
 
-@pytest.mark.parametrize("at_most_once", [False, True])
-async def test_step_after_its_own_timeout(at_most_once: bool) -> None:
+async def test_step_after_its_own_timeout() -> None:
     async def method(_: Any) -> Any:
         async def hang() -> None:
             limit.reschedule(0)
@@ -236,14 +235,11 @@ async def test_step_after_its_own_timeout(at_most_once: bool) -> None:
 
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(None) as limit:
-                await limpet.step("a", hang, at_most_once=at_most_once)
-        try:
-            return await limpet.step("a", str, "again")
-        except limpet.StepInterrupted as error:
-            return error.name
+                await limpet.step("a", hang)
+        return await limpet.step("a", str, "again", retry=True)
 
     async with keys_of(Memory) as keys:
-        assert await keys.run(method) == ("a" if at_most_once else "again")
+        assert await keys.run(method) == "again"
 
 
 # Timeouts outside of the function
@@ -287,9 +283,8 @@ def streamed_text(keys: Any) -> list[str]:
 
 
 @pytest.mark.parametrize("has_arrived", [False, True])
-@pytest.mark.parametrize("at_most_once", [False, True])
 async def test_retry_after_a_timeout_gets_the_outcome_that_was_being_stored(
-    monkeypatch: pytest.MonkeyPatch, at_most_once: bool, has_arrived: bool
+    monkeypatch: pytest.MonkeyPatch, has_arrived: bool
 ) -> None:
     store, numbers, results = SlowStore(monkeypatch, has_arrived=has_arrived), iter("123"), []
 
@@ -298,7 +293,7 @@ async def test_retry_after_a_timeout_gets_the_outcome_that_was_being_stored(
             await self.stream(number := next(numbers))
             return number
 
-        take = functools.partial(limpet.step, "a", draw, at_most_once=at_most_once)
+        take = functools.partial(limpet.step, "a", draw, retry=True)
         if not results:
             await store.time_out(take())
         results.append([await take(), await take()])
@@ -310,38 +305,16 @@ async def test_retry_after_a_timeout_gets_the_outcome_that_was_being_stored(
         assert (results, streamed_text(keys)) == ([["1", "2"]] * 2, ["12"] * 2)
 
 
-async def test_retry_after_a_timeout_gets_the_error_that_was_being_stored(monkeypatch: pytest.MonkeyPatch) -> None:
-    store, errors = SlowStore(monkeypatch, has_arrived=True), [error := KeyError("a")]
-
-    async def fail() -> None:
-        raise errors.pop()
-
-    async def method(_: Any) -> Exception:
-        await store.time_out(limpet.step("a", fail, at_most_once=True))
-        with pytest.raises(KeyError) as caught:
-            await limpet.step("a", fail, at_most_once=True)
-        return caught.value
-
-    async with keys_of(Memory) as keys:
-        assert await keys.run(method) is error
-
-
-@pytest.mark.parametrize("end", ["return", "raise", "wait"])
-async def test_outcome_is_stored_after_a_timeout_without_a_retry(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+async def test_error_that_was_being_stored_at_a_timeout_is_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     store = SlowStore(monkeypatch, has_arrived=False)
 
-    async def method(_: Any) -> None:
-        await store.time_out(limpet.step("pay", str, "paid", at_most_once=True))
-        if end == "raise":
-            raise ValueError("too slow")
-        if end == "wait":
-            await asyncio.wait_for(store.has_stored.wait(), 10)
+    async def fail() -> None:
+        raise KeyError("a")
 
     async with keys_of(Memory) as keys:
-        with pytest.raises(limpet.CallError, match="too slow") if end == "raise" else contextlib.nullcontext():
-            await keys.run(method)
+        await keys.run(lambda _: store.time_out(limpet.step("a", fail, at_most_once=True)))
         [(_, run, _)] = keys.cluster._runs.values()
-        assert run.steps.records["pay", 1].value == '"paid"'
+    assert [record.status for record in run.steps.load()] == [StepStatus.FAILED]
 
 
 async def test_retry_after_a_timeout_streams_only_the_remaining_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -364,7 +337,7 @@ async def test_retry_after_a_timeout_streams_only_the_remaining_chunks(monkeypat
                 async with asyncio.timeout(None) as limit:
                     limits.append(limit)
                     await limpet.step("a", talk)
-        await limpet.step("a", talk)
+        await limpet.step("a", talk, retry=True)
 
     monkeypatch.setattr(_fake_cluster._Attempt, "stream", stream_slowly)
     async with keys_of(Memory) as keys:
@@ -489,10 +462,11 @@ async def test_failed_method_gives_up_a_step(monkeypatch: pytest.MonkeyPatch, at
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
+@in_virtual_time
 async def test_return_during_a_step_is_logged(caplog: pytest.LogCaptureFixture, is_cancelled: bool) -> None:
     async def method(_: Any) -> list[asyncio.Task[Any]]:
         tasks = [asyncio.create_task(limpet.step("forgotten", asyncio.Event().wait))]
-        await limpet.step("awaited", str)
+        await limpet.step("awaited", asyncio.sleep, 0)
         if is_cancelled:
             tasks[0].cancel()
         return tasks
@@ -724,25 +698,27 @@ async def test_stored_error_keeps_its_class(error: Exception, cls: type[Exceptio
         return caught.value
 
     first, second = await in_two_attempts(take)
-    assert first is error and second is not error and _failure.describe(second) == _failure.describe(error)
-    assert [getattr(second, name) for name in attributes] == [getattr(error, name) for name in attributes]
-    note = "stored error of the step 'a' from an earlier attempt; its function didn't run again"
-    assert note in stack_of(second) and note not in stack_of(first)
+    for copy in first, second:
+        assert copy is not error and _failure.describe(copy) == _failure.describe(error)
+        assert [getattr(copy, name) for name in attributes] == [getattr(error, name) for name in attributes]
+        assert isinstance(copy, limpet.StepError) == (not isinstance(copy, type(error)))
+        assert (copy.__cause__, copy.__context__) == (None, None)
+        assert "the copy of the error of the step 'a'" in stack_of(copy)
 
 
 @pytest.mark.parametrize("path", [["this", "Error"], ["builtins", "print"], ["builtins", "SystemExit"], ["a"], 5])
 def test_stored_error_can_only_name_a_loaded_exception(path: Any, capsys: pytest.CaptureFixture[str]) -> None:
     error = rebuild_error(json.dumps({"message": "no", "python": {"classes": [path], "arguments": ["x"]}}), "")
-    assert (type(error), str(error), capsys.readouterr().out) == (RuntimeError, "no", "")
+    assert (isinstance(error, limpet.StepError), str(error), capsys.readouterr().out) == (True, "no", "")
     assert "this" not in sys.modules
 
 
 @pytest.mark.parametrize(
     ("value", "expected"),
     [
-        ("", ("limpet.crash", "RuntimeError: reason", False)),
-        ("[1]", ("limpet.crash", "RuntimeError: reason", False)),
-        ('{"message":"no","final":true,"type":"RangeError"}', ("limpet.crash", "NonRetryableError: no", True)),
+        ("", ("limpet.crash", "StepError: reason", False)),
+        ("[1]", ("limpet.crash", "StepError: reason", False)),
+        ('{"message":"no","final":true,"type":"RangeError"}', ("limpet.crash", "RangeError: no", True)),
         ('{"message":"no","code":"sold_out","final":true}', ("sold_out", "no", True)),
     ],
 )
@@ -754,5 +730,5 @@ def test_any_error_fits_into_a_step() -> None:
     error = ValueError("\ud800" + "\1" * 2**20)
     vars(error)["loop"] = loop = []
     loop.append(loop)
-    value, reason, _ = encode_error(error)
+    value, reason = encode_error(error)
     assert len(value.encode()) < 2**20 and isinstance(rebuild_error(value, reason), ValueError)

@@ -15,7 +15,7 @@ import pytest
 from limpet._base._settings import Settings
 from limpet._cluster._executor import Attempt, Executor
 from limpet._instances import _steps
-from limpet._task import ScopeBlock, StepStatus, current_scope
+from limpet._task import ChildKey, ScopeBlock, StepStatus, current_scope
 from limpet._wire import generated, steps, thread
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code
@@ -48,6 +48,8 @@ class Node:
             self.puts.append(request)
         elif name == "LoadItems":
             self.events.append(f"{request.list} {request.generation} {request.start} {request.limit}")
+        elif name == "PutNote":
+            self.events.append(f"note {request.note}")
         elif name == "LoadChildKeys":
             self.events.append(f"keys{request.after}")
         else:
@@ -88,7 +90,7 @@ async def in_method(*script: Code | dict[str, Any], max_message: int = 2**22) ->
     """Runs a block as a method, with an open call stream, and with a clock that only `Node.now` moves."""
     node, server = Node(list(script)), grpc.server(ThreadPoolExecutor(4))
     unary = grpc.unary_unary_rpc_method_handler
-    names = "LoadSteps", "PutStep", "LoadItems", "LoadChildKeys"
+    names = "LoadSteps", "PutStep", "LoadItems", "LoadChildKeys", "PutNote"
     handlers = {name: unary(functools.partial(node.unary, name)) for name in names}
     for name, handler in (handlers | {"StreamCalls": grpc.stream_stream_rpc_method_handler(node.stream_calls)}).items():
         _, service, method = generated.METHODS[name][0].split("/")
@@ -161,22 +163,45 @@ async def test_step_above_max_message_is_not_sent() -> None:
     assert (caught.value.code, node.events) == ("limpet.state_limit", ["load0", "UNSTORABLE"])
 
 
-@pytest.mark.parametrize(
-    ("answer", "events", "warnings"),
-    [
-        ({}, "load0 RAISED b DONE", 0),
-        (Code.INVALID_ARGUMENT, "load0 RAISED b DONE", 1),
-    ],
-)
-async def test_error_is_stored_if_the_nodes_accept_it(answer: Any, events: str, warnings: int) -> None:
+@pytest.mark.parametrize("independent", [False, True])
+async def test_error_is_stored_before_the_next_step_and_stays_out_of_the_calls_log(independent: bool) -> None:
     lines = []
-    async with in_method({}, *[answer] * (1 + bool(answer))) as node:
+    async with in_method() as node:
         current_scope().task.executor.link.log = lambda *line: lines.append(line)
         with pytest.raises(ValueError, match="literal"):
-            await limpet.step("a", int, "x")
+            await limpet.step("a", int, "x", independent=independent)
         await node.step("b")
+    assert (node.events, lines) == (["load0", "RAISED", "b", "DONE"], [])
+    assert [(put.step.order, put.step.is_kept) for put in node.puts] == [(1, not independent), (2, False)]
+
+
+@pytest.mark.parametrize(
+    ("script", "code", "events"),
+    [
+        ([{}, Code.INVALID_ARGUMENT, Code.INVALID_ARGUMENT], "limpet.state_limit", "load0 RAISED"),
+        ([{"refusal": "the folder is new"}], "limpet.step_refused", "load0"),
+    ],
+)
+async def test_refusal_of_a_node_ends_all_steps(script: list[Any], code: str, events: str) -> None:
+    async with in_method(*script) as node:
+        with contextlib.suppress(ValueError, limpet.StateError):
+            await limpet.step("a", int, "x")
+        for name in "bc":
+            with pytest.raises(limpet.StateError) as caught:
+                await node.step(name)
+            assert caught.value.code == code
     assert [event for event, _ in itertools.groupby(node.events)] == events.split()
-    assert (node.puts[-1].step.order, [line[:3] for line in lines]) == (2, [("task", 2, "WARN")] * warnings)
+
+
+async def test_note_is_sent_until_a_node_answers_or_the_attempt_is_over() -> None:
+    async with in_method(Code.RESOURCE_EXHAUSTED, {}, Code.INVALID_ARGUMENT, STALE) as node:
+        task = current_scope().task
+        await task.put_note("1")
+        with pytest.raises(limpet.StateError, match="refused the key's note"):
+            await task.put_note("2")
+        await task.put_note("3")
+        assert (task.note, task.is_cancelled) == ("1", True)
+    assert node.events == ["note 1", "note 1", "note 2", "note 3"]
 
 
 @pytest.mark.parametrize("timer", ["", "0b671a64-40d5-491e-99b0-da01ff1f3341"])
@@ -192,10 +217,11 @@ async def test_result_of_a_stale_attempt_is_sent_again_as_a_late_result(timer: s
 
 
 async def test_child_keys_come_in_pages_or_not_at_all() -> None:
-    pages = [{"children": [{"workflow": "w", "key": key}], "next": after} for key, after in [("a", "x"), ("b", "")]]
+    children = [ChildKey("w", "a", "run 1", True, False), ChildKey("w", "b", "run 2", False, True)]
+    pages = [{"children": [child._asdict()], "next": after} for child, after in zip(children, ["x", ""], strict=True)]
     async with in_method(*pages, STALE) as node:
         task = current_scope().task
-        assert await task.load_child_keys() == [("w", "a"), ("w", "b")]
+        assert await task.load_child_keys() == children
         assert await task.load_child_keys() == [] and task.is_cancelled
     assert node.events == ["keys", "keysx", "keys"]
 

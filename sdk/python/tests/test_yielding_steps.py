@@ -111,15 +111,17 @@ async def test_stored_error_follows_its_items(is_once: bool) -> None:
     assert results == [[0, 1, 2, Declined]] * 2
 
 
-async def test_error_whose_items_do_not_fit_is_not_stored(caplog: pytest.LogCaptureFixture) -> None:
+async def test_error_whose_items_do_not_fit_fails_the_call_when_it_goes_on() -> None:
     async def fail_late() -> AsyncIterator[str]:
         yield "x" * 2**20
         raise Declined
 
-    _, second = await in_two_attempts(
-        lambda: collect(limpet.yielding_step("a", fail_late)), lambda: collect(limpet.yielding_step("a", generate))
-    )
-    assert second == WORDS and ["items are too large" in line for line in caplog.messages] == [True]
+    async def method(_: Any) -> None:
+        assert (await collect(limpet.yielding_step("a", fail_late)))[1:] == [Declined]
+        await limpet.step("b", pytest.fail)
+
+    failure = await failure_of(method)
+    assert failure.code == "limpet.state_limit" and "items are too large" in failure.reason
 
 
 @pytest.mark.parametrize("item", [object(), "x" * (3 << 20)], ids=["type", "size"])
@@ -149,7 +151,7 @@ async def test_body_is_code_of_the_method_and_gets_items_at_once() -> None:
 @pytest.mark.parametrize("way", ["next step", "same name", "async with", "return", "error", "outer function"])
 @pytest.mark.parametrize("fails", [False, True])
 @in_virtual_time
-async def test_leaving_waits_for_the_function(way: str, fails: bool, caplog: pytest.LogCaptureFixture) -> None:
+async def test_leaving_waits_for_the_function(way: str, fails: bool) -> None:
     async def leave() -> None:
         async for _ in limpet.yielding_step("a", count_slowly, fails):
             if way == "error":
@@ -162,7 +164,7 @@ async def test_leaving_waits_for_the_function(way: str, fails: bool, caplog: pyt
                 await anext(items)
         elif way == "same name":
             await anext(items := limpet.yielding_step("a", count_slowly, fails))
-            await limpet.step("a", nothing)
+            await limpet.step("a", nothing, retry=True)
         else:
             await (limpet.step("outer", leave) if way == "outer function" else leave())
         if way == "next step":
@@ -170,10 +172,9 @@ async def test_leaving_waits_for_the_function(way: str, fails: bool, caplog: pyt
         assert now() == (1 if way == "return" else 3)
 
     async with keys_of(dict) as keys:
-        with pytest.raises(limpet.CallError, match="Declined") if way == "error" else contextlib.nullcontext():
+        with pytest.raises(limpet.CallError, match="Declined") if way == "error" or fails else contextlib.nullcontext():
             await keys.run(method)
         assert now() == 3 and (fails or stored_steps(keys)[0][0].endswith("a"))
-    assert ["nobody gets the error" in line for line in caplog.messages] == [True] * fails
 
 
 @in_virtual_time
@@ -184,13 +185,12 @@ async def test_calls_wait_for_a_left_step_in_their_order() -> None:
         await keys.run(lambda _: calls.append((name, now())), "bank")
 
     async def method(_: Any) -> None:
-        handle, has_ended = limpet.current_call(), asyncio.Event()
+        has_ended = asyncio.Event()
 
         async def generator() -> AsyncIterator[int]:
             async for number in count_slowly():
                 yield number
             await call("function")
-            await handle.run(call, "handle")
             has_ended.set()
 
         async def call_later(iterations: int) -> None:
@@ -205,7 +205,7 @@ async def test_calls_wait_for_a_left_step_in_their_order() -> None:
 
     async with keys_of(dict) as keys:
         await keys.run(method)
-    assert calls == [(name, 3) for name in ("function", "handle", "first", *"01234567")]
+    assert calls == [(name, 3) for name in ("function", "first", *"01234567")]
 
 
 @pytest.mark.parametrize("body_seconds", [0, 10])
@@ -267,14 +267,14 @@ async def test_cancelled_thread_stops_at_its_next_item() -> None:
 
 
 @in_virtual_time
-async def test_left_function_can_use_the_handle_of_its_method() -> None:
+async def test_queue_that_a_left_function_has_started_can_use_the_handle_of_the_method() -> None:
     async def method(_: Any) -> None:
         call = limpet.current_call()
 
         async def generator() -> AsyncIterator[int]:
             async for number in count_slowly():
                 yield number
-            await call.step("pay", nothing)
+            await asyncio.create_task(call.step("pay", nothing))
 
         async for _ in call.yielding_step("a", generator):
             break

@@ -13,8 +13,9 @@ from limpet._base._credentials import redact_text
 from limpet._call import Request
 from limpet._child_keys import claim_key
 from limpet._errors import NOT_RECORDED, CallError, RunIsGone
-from limpet._instances._steps import Steps, check_handle, method_of, steps_of
-from limpet._task import ChildCall, Scope, StepScope, current_scope
+from limpet._instances._step_refusals import check_handle, noting_refusal, raise_if_refused
+from limpet._instances._steps import Steps, steps_of
+from limpet._task import ChildCall, Scope, StepScope, current_scope, method_of
 
 T = TypeVar("T")
 
@@ -48,9 +49,7 @@ def claim_child(workflow: str, request: Request) -> NewChild | None:
         return None
     key = claim_key(scope, index := scope.next_child_index(), workflow, request)
     earlier = scope.task.earlier_children.get((workflow.lower(), key))
-    return NewChild(
-        scope, workflow, index, key, target, ChildCall(title, None if earlier and earlier.is_continued else earlier)
-    )
+    return NewChild(scope, workflow, index, key, target, ChildCall(title, earlier))
 
 
 def prepare_call(child: NewChild) -> Awaitable[None] | None:
@@ -64,19 +63,20 @@ def prepare_call(child: NewChild) -> Awaitable[None] | None:
 
 def _may_begin_now(steps: Steps, child: NewChild) -> bool:
     scope = child.scope
-    if steps.refusal or scope.has_failed or child.call.earlier or child.target in steps.call_lines:
+    if method_of(scope).refusal or scope.has_failed or child.call.found or child.target in steps.call_lines:
         return False
     return steps.is_settled and not (steps.producers.find_before_call(scope) or steps.unasked.describe_first())
 
 
 async def _prepare(steps: Steps, child: NewChild) -> None:
-    scope, (title, earlier) = child.scope, child.call
+    scope, title, earlier = child.scope, child.call.title, child.call.found
     assert scope.task
     if earlier:
         steps.unasked.note_call(earlier)
     if scope.task.is_cancelled:
         return
-    with steps.noting_refusal(scope):
+    with noting_refusal(scope):
+        raise_if_refused(scope)
         if scope.has_failed and steps.errors.has_pending(scope):  # it would keep the error that has failed the attempt
             raise RuntimeError(f"the call {title} has outlived its method or step, which has failed")
         await steps.producers.wait_in_line(steps.producers.find_before_call(scope))
@@ -85,9 +85,16 @@ async def _prepare(steps: Steps, child: NewChild) -> None:
             if not earlier and steps.unasked.describe_first() and await steps.is_at_most_once(child.workflow):
                 await steps.unasked.wait(f"the call {title}")
             await steps.store_passed_errors(scope.prefix if isinstance(scope, StepScope) else "", is_step=False)
-        steps.raise_if_refused()
+        raise_if_refused(scope)
     if scope.task.is_cancelled:
         raise asyncio.CancelledError
+    _raise_if_attempt_has_failed(scope, title)  # the errors before this call may not be stored then
+
+
+def _raise_if_attempt_has_failed(scope: Scope, title: str) -> None:
+    """Ends a parallel branch of a failed method. A retry couldn't find its further calls, and would repeat them."""
+    if (method := method_of(scope)).has_failed and not method.is_open:
+        raise RuntimeError(f"the call {title} has outlived its method, which has failed or was cancelled")
 
 
 def note_start(child: NewChild | None, run_id: str) -> None:
@@ -98,7 +105,7 @@ def note_start(child: NewChild | None, run_id: str) -> None:
 
 def find_started(run_id: str) -> ChildCall | None:
     scope = current_scope()
-    return method_of(scope).started_calls.get(run_id) if scope else None
+    return method_of(scope).started_calls.get(run_id) if scope and scope.is_open else None
 
 
 async def receive_outcome(call: ChildCall | None, output: Awaitable[T]) -> T:
@@ -112,24 +119,27 @@ async def receive_outcome(call: ChildCall | None, output: Awaitable[T]) -> T:
             raise
         reason = "an earlier attempt has made this call, and its outcome is no longer recorded"
         await _note_outcome(call, None)
-        raise CallError(call.earlier.run_id, "COMPLETED", reason, NOT_RECORDED) from None
+        raise CallError(call.earlier.run_id, "COMPLETED" if call.found else "FAILED", reason, NOT_RECORDED) from None
     except CallError as error:
         await _note_outcome(call, None if error.status == "COMPLETED" else error)
         raise
-    if call.earlier:
-        await _note_outcome(call, None)
+    await _note_outcome(call, None)
     return result
 
 
 async def _note_outcome(call: ChildCall, failure: CallError | None) -> None:
     scope = current_scope()
-    if scope is None or not scope.is_open:
+    assert scope
+    _raise_if_attempt_has_failed(scope, call.title)
+    # A call that can't be continued gives its earlier failure.
+    found = call.earlier if call.found or (failure and call.earlier and failure.run_id == call.earlier.run_id) else None
+    if not (scope.is_open and (failure or found)):
         return
     steps = steps_of(method_of(scope))
 
     async def note() -> None:
-        if call.earlier:
-            steps.answers.calls[call.earlier.run_id] = call.title
+        if found:
+            steps.answers.calls[found.run_id] = call.title
         if failure:
             reason = redact_text(failure.reason[:_MAX_REASON_CHARACTERS]) or "it was cancelled"
             description = f"{call.title}: {reason}".replace("\0", "\\0").encode(errors="backslashreplace").decode()

@@ -32,6 +32,7 @@ from limpet._instances._fences import Fences
 from limpet._instances._held_folder import HeldFolder
 from limpet._instances._resource_pool import HeldAmount, ResourcePool
 from limpet._instances._shared_calls import GRACE_SECONDS
+from limpet._instances._step_refusals import raise_if_refused
 from limpet._instances._steps import Steps, steps_of
 from limpet._state._key_state import KeyState
 from limpet._stateful import Stateful
@@ -349,12 +350,12 @@ async def run_with_steps(
                     await steps_of(scope).end_with_failure(scope, asyncio.CancelledError())
                 elif scope.steps:
                     await steps_of(scope).end_with_result(scope)
-                    steps_of(scope).raise_if_refused()
+                    raise_if_refused(scope)
             except _FAILURES as error:
                 if scope.steps:
                     await steps_of(scope).end_with_failure(scope, error)
-                    if not task.is_cancelled and (refusal := steps_of(scope).refusal):
-                        raise refusal from None
+                    if not task.is_cancelled and scope.refusal:
+                        raise scope.refusal from None
                 raise
             finally:
                 if scope.state:

@@ -7,17 +7,10 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 from limpet._base import _options
 from limpet._base._step_name import MAX_DEPTH, outer_steps, quote_name
 from limpet._instances._step_function import call_function, find_result_type, is_generator
-from limpet._instances._steps import (
-    StepOptions,
-    Steps,
-    check_handle,
-    method_of,
-    misused_handle,
-    refuse_outlived,
-    steps_of,
-)
+from limpet._instances._step_refusals import check_handle, misused_handle, refuse_outlived
+from limpet._instances._steps import StepOptions, Steps, steps_of
 from limpet._state._step_type import step_type_of
-from limpet._task import Scope, StepScope, current_scope
+from limpet._task import Scope, StepScope, current_scope, method_of
 
 R = TypeVar("R")
 Arguments = TypeVarTuple("Arguments")

@@ -26,8 +26,7 @@ A function that has returned has taken effect, so its result is never thrown awa
   running ones while it still has its key. If the attempt is over in the cluster, it sends their results late.
 * If a result can't be stored, the error about that is stored in its place.
 
-A `Refusal` is the exception. It fails the call, no further step or call begins, and a function that has got it stores
-nothing, because its outcome would outlive the cure.
+Only a function that has got a refusal stores nothing; see `_step_refusals`.
 """
 
 import asyncio
@@ -39,7 +38,6 @@ import operator
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NoReturn
 
@@ -49,7 +47,6 @@ from limpet._base._step_name import Identity, inner_prefix, make_step_id, outer_
 from limpet._base._values import dump_compactly
 from limpet._errors import (
     STATE_LIMIT,
-    STEP_REFUSED,
     ClusterError,
     NonRetryableError,
     Refusal,
@@ -64,6 +61,14 @@ from limpet._instances._step_function import ReturnedAfterCancel
 from limpet._instances._step_items import StepItems
 from limpet._instances._step_order import Place, StepOrder
 from limpet._instances._step_producers import Producers
+from limpet._instances._step_refusals import (
+    check_name,
+    note_refusal,
+    noting_refusal,
+    outlived,
+    raise_if_refused,
+    refuse_outlived,
+)
 from limpet._instances._step_value import (
     MAX_VALUE_BYTES,
     ResultType,
@@ -76,10 +81,11 @@ from limpet._instances._step_value import (
 )
 from limpet._instances._unasked import Unasked
 from limpet._task import Scope, StepRecord, StepScope, StepStatus, enter_step, record_chunk
+from limpet._task import method_of as method_of
 
 MAX_STEPS = 10_000
 _MAX_UNUSED_STEPS = 1000  # in a report to a node
-_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused, refused, cancelled or failed steps
+_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused, cancelled or failed steps
 # A function runs only if the cluster has confirmed the attempt within this time.
 _CONFIRMED_SECONDS = 0.5
 # How long an attempt that ends waits for its running steps, and then for their writes.
@@ -89,9 +95,6 @@ _STOP_GRACE_SECONDS = 1
 _MAX_LOGGED_CHARACTERS = 32 << 10  # of one original error
 _CANCEL_POLL_SECONDS = 0.01  # asyncio doesn't report that a task has taken a cancellation back
 _ITEMS_PROBLEM = "its items are too large to be stored with it"
-
-# The step in whose function, or through whose handle, the current code has used a handle that it must not use.
-misused_handle: ContextVar[StepScope | None] = ContextVar("limpet_misused_handle", default=None)
 
 
 class StepOptions(NamedTuple):
@@ -104,12 +107,8 @@ async def forget_errors(parent: Scope, names: Iterable[str]) -> None:
     """Makes the errors of some steps of a method or function `independent`, so that a retry runs these steps again."""
     if isinstance(steps := method_of(parent).steps, Steps):
         steps.errors.forget({(parent.prefix if isinstance(parent, StepScope) else "") + name for name in names})
-        with steps.noting_refusal(parent, checks_first=False):
+        with noting_refusal(parent):
             await steps.errors.write()
-
-
-def method_of(scope: Scope) -> Scope:
-    return scope.method if isinstance(scope, StepScope) else scope
 
 
 def steps_of(method: Scope) -> "Steps":
@@ -122,67 +121,6 @@ def _count_at_most_once(scope: Scope) -> None:
     scope.at_most_once_steps += 1
     if isinstance(scope, StepScope):
         _count_at_most_once(scope.parent)
-
-
-def refuse_outlived(name: str, parent: Scope) -> Exception:
-    """Returns the error for a step whose method or outer function has failed or ended.
-
-    After a failure, parallel branches often reach their next steps, so only a function that has returned is a fault.
-    """
-    if isinstance(parent, StepScope) and parent.has_returned and not parent.has_failed and parent.method.is_open:
-        return steps_of(parent.method).note_refusal(parent.method, Refusal(str(outlived(name, parent)), STEP_REFUSED))
-    _warn_of_refusal(name, parent)
-    return outlived(name, parent)
-
-
-def outlived(name: str, parent: Scope) -> RuntimeError:
-    if isinstance(parent, StepScope):
-        return RuntimeError(
-            f"the step {split_name(name)[1]!r} is in a task that has outlived the step {parent.title}: "
-            "await each inner step before the outer function returns, or start the task in the method"
-        )
-    return RuntimeError(
-        f"the step {name!r} has outlived its method: await each step before the method returns. A queue that calls "
-        "share can also run a job as an earlier call: take call = limpet.current_call() in the method, "
-        "and use call.step in the job"
-    )
-
-
-def _warn_of_refusal(name: str, parent: Scope) -> None:
-    """Nobody sees the refusal itself, because the call has another error, or has been cancelled."""
-    task, refused = parent.task, method_of(parent).refused_steps
-    if task is None or task.is_abandoned or name in refused or len(refused) >= _MAX_NAMED_STEPS:
-        return
-    if task.is_cancelled:
-        reason = f"its attempt is over, in call {task.call_id}: it has timed out or was cancelled"
-    elif isinstance(parent, StepScope):
-        reason = f"it has outlived the function of its outer step, in call {task.call_id}"
-    elif parent.has_failed:
-        reason = f"its attempt is over, in call {task.call_id}: its method has failed"
-    else:
-        return
-    refused.add(name)
-    task.warn(f"the step {quote_name(name)} didn't run, because {reason}")
-
-
-def check_handle(scope: Scope, title: str) -> None:
-    """Refuses a step or call that has come through a handle which would hide it from a later attempt."""
-    step = misused_handle.get()
-    if step is None or not step.method.is_open or step.method is not method_of(scope):
-        return
-    if step is scope:
-        problem = f"the handle of the step {step.title}, whose function has returned: take the handle in the method"
-    elif step.is_open and not is_inside(scope, step):
-        problem = f"a handle from outside of the step {step.title}: take the handle inside the step's function"
-    else:
-        return
-    text = f"{title} would be skipped or repeated in a later attempt, because it uses {problem}"
-    raise steps_of(step.method).note_refusal(step, Refusal(text, STEP_REFUSED))
-
-
-def is_inside(scope: Scope, outer: Scope) -> bool:
-    """Reports whether a scope is `outer`, or belongs to one of its steps."""
-    return scope is outer or (isinstance(scope, StepScope) and is_inside(scope.parent, outer))
 
 
 @dataclass(eq=False)
@@ -232,7 +170,6 @@ class Steps:
         self.unasked = Unasked(method)
         self.answers = StoredAnswers(method)
         self.call_lines = Lines()  # for the calls that wait before they begin, by the called key
-        self.refusal: Refusal | None = None
         self._call_id = uuid.UUID(self._task.call_id)
         self._requested: dict[str, int] = {}  # the highest count that the method has asked for, by name
         self._running: dict[str, _RunningStep] = {}
@@ -281,7 +218,7 @@ class Steps:
             finally:
                 self._dismiss(step)
         except Refusal as refusal:
-            self.note_refusal(parent, refusal)
+            note_refusal(parent, refusal)
             raise
 
     async def _wait_for_earlier_steps(self, step: _RunningStep) -> None:
@@ -306,17 +243,7 @@ class Steps:
                 f"such as {own + ':ID'!r}. To retry a step, wait until it has ended, "
                 "because another name gets another ID"
             )
-        if (was_once := parent.failed_steps.get(name)) is not None and (was_once or not step.options.retry):
-            same_work = (
-                "A step with at_most_once never runs again, not even with retry=True: check whether it took effect"
-            )
-            if not was_once:
-                same_work = "If this is the same work, pass retry=True, and the step keeps its ID"
-            raise Refusal(
-                f"the step {quote_name(name)} has failed, and its name is used again. {same_work}. "
-                f"If this is other work, put an ID into the name, as in {own + ':ID'!r}",
-                STEP_REFUSED,
-            )
+        check_name(name, parent, is_retry=step.options.retry)
         self._running[name] = self._running_by_parent.setdefault(id(parent), {})[name] = step
         self._requested[name] = max(step.identity[1], self._requested.get(name, 0))
         if step.options.at_most_once:
@@ -344,26 +271,6 @@ class Steps:
             return await self._replay(step, *self._records[identity])
         return await self._execute(step, identity, run)
 
-    # Refusals
-
-    def note_refusal(self, scope: Scope, refusal: Refusal) -> Refusal:
-        self.refusal, scope.was_refused = self.refusal or refusal, True
-        return refusal
-
-    def raise_if_refused(self) -> None:
-        if self.refusal:
-            raise Refusal(str(self.refusal), self.refusal.code)
-
-    @contextlib.contextmanager
-    def noting_refusal(self, scope: Scope, *, checks_first: bool = True) -> Iterator[None]:
-        try:
-            if checks_first:
-                self.raise_if_refused()
-            yield
-        except Refusal as refusal:
-            self.note_refusal(scope, refusal)
-            raise
-
     async def is_at_most_once(self, workflow: str) -> bool:
         if workflow not in self._once_methods:
             self._once_methods[workflow] = await self._task.is_at_most_once(workflow)
@@ -389,7 +296,11 @@ class Steps:
         A timeout inside a step's function looks the same at first, so only the end of the step tells them apart.
         """
         own, deadline = {path, *(name for name, _ in outer_steps(path))}, self.loop.time() + _GRACE_SECONDS
-        while steps := [step for step, check in self._cancel_checks.items() if check() and step.name not in own]:
+        while steps := [step for step, check in self._cancel_checks.items() if check()]:
+            if any(
+                step.name in own for step in steps
+            ):  # two cancelled functions that clean up would wait for each other
+                return
             if self.loop.time() >= deadline:
                 for step in steps:
                     self._note_cancellation(step)
@@ -397,9 +308,8 @@ class Steps:
             await asyncio.wait([step.ended for step in steps], timeout=_CANCEL_POLL_SECONDS)
 
     def _note_failure(self, step: _RunningStep, error: BaseException) -> None:
-        step.parent.failed_steps[step.name] = step.options.at_most_once or step.parent.failed_steps.get(
-            step.name, False
-        )
+        failed = step.parent.failed_steps
+        failed[step.name] = step.options.at_most_once or failed.get(step.name, False)
         if isinstance(error, asyncio.CancelledError) and step.is_cancelled:
             self._note_cancellation(step)
 
@@ -667,10 +577,10 @@ class Steps:
                     raise
                 result, status = error, StepStatus.FAILED
         duration_us = round((time.monotonic() - began) * 1e6)
-        if scope.was_refused or isinstance(result, Refusal):
+        if scope.refusal or isinstance(result, Refusal):
             if cancellation:
                 raise cancellation
-            self.raise_if_refused()
+            raise_if_refused(self._method)
         if status == StepStatus.FAILED:
             self._log_original(scope, result)
         if status == StepStatus.FAILED or not step.parent.is_open:
@@ -931,7 +841,7 @@ class Steps:
             if self._task.is_cancelled:
                 await self._stop_if_over(step)
             raise error
-        self.raise_if_refused()
+        raise_if_refused(self._method)
 
     async def _stop_if_over(self, step: _RunningStep) -> None:
         if self._task.is_cancelled:

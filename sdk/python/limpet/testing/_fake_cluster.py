@@ -602,7 +602,7 @@ class FakeCluster:
             if child.is_at_most_once:
                 if not self._is_spent(child.run_id):
                     del run.children[name]
-            elif request.cls.is_recorded or not called.steps.load():
+            elif request.cls.is_recorded or not (called.steps.load() or called.children):
                 run.children[name] = child._replace(is_continued=True)
 
     def _is_spent(self, run_id: str) -> bool:

@@ -1,0 +1,296 @@
+"""The calls that a method makes to other keys, in later attempts and in the tries of a timer."""
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import limpet
+import pytest
+from limpet._errors import RunIsGone
+from limpet.testing import FakeCluster, _fake_cluster
+from virtual_time import in_virtual_time, now
+
+Body = Callable[[], Awaitable[Any]]
+
+
+@dataclass
+class Shops:
+    """The methods of each key run the body that a test has put under the key's name."""
+
+    cluster: FakeCluster
+    cls: Any
+    bodies: dict[str, Body]
+    events: list[str] = field(default_factory=list)
+
+    def pay(self, key: str, failures: int = 0) -> Body:
+        """Returns a function that calls a key, whose method fails at first."""
+
+        async def body() -> None:
+            has_failed = self.events.count(f"-{key}") < failures
+            self.events.append("-" * has_failed + key)
+            assert not has_failed
+
+        self.bodies[key] = body
+        return lambda: self.cls.key(key).run()
+
+    async def run(self, body: Body, method: str = "run_with_retry") -> Any:
+        self.bodies["order"] = body
+        await getattr(self.cls.key("order"), method)()
+        await self.cluster.advance("10s")
+
+
+@contextlib.asynccontextmanager
+async def open_shops(**options: Any) -> AsyncIterator[Shops]:
+    app, bodies = limpet.App(), {}
+
+    @app.stateful(**options)
+    class Shop(limpet.Stored[dict[str, int]]):
+        async def run(self) -> None:
+            await bodies[self.key]()
+
+        @limpet.method(retries=1)
+        async def run_with_retry(self) -> None:
+            await self.run()
+
+        @limpet.method(retries=1, shared=True)
+        async def run_shared(self) -> None:
+            await self.run()
+
+        @limpet.method(at_most_once=True)
+        async def run_once(self, timestamp: int) -> None:
+            await self.run()
+
+        async def plan(self) -> None:
+            self.timer("run").run()
+
+    async with FakeCluster(app) as cluster:
+        yield Shops(cluster, Shop, bodies)
+
+
+@pytest.mark.parametrize("way", ["call", "start", "blocking"])
+@pytest.mark.parametrize("method", ["run_with_retry", "run_shared", "plan"])
+async def test_fallback_after_a_failed_call_is_taken_again(method: str, way: str) -> None:
+    async with open_shops() as shops:
+        card, wallet, receipt = shops.pay("card", 1), shops.pay("wallet"), shops.pay("receipt", 1)
+
+        async def order() -> None:
+            try:
+                if way == "blocking":
+                    await limpet.to_thread(limpet.blocking.call, shops.cls.key("card").run)
+                else:
+                    await (card() if way == "call" else (await limpet.start(shops.cls.key("card").run)).result())
+            except limpet.CallError:
+                await wallet()
+            await receipt()
+
+        await shops.run(order, method)
+    assert shops.events == ["-card", "wallet", "-receipt", "receipt"]
+
+
+@in_virtual_time
+async def test_branch_of_a_failed_method_does_not_go_on_to_its_fallback() -> None:
+    async with open_shops() as shops:
+        receipt, wallet = shops.pay("receipt", 1), shops.pay("wallet")
+
+        async def card() -> None:
+            await asyncio.sleep(1)
+            assert now() > 1
+
+        async def pay() -> None:
+            try:
+                await shops.cls.key("card").run()
+            except limpet.CallError:
+                await wallet()
+
+        shops.bodies["card"] = card
+        await shops.run(lambda: asyncio.gather(pay(), receipt()))
+    assert shops.events.count("wallet") == 1
+
+
+async def test_loop_that_retries_a_call_does_not_make_the_first_one_anew() -> None:
+    async with open_shops() as shops:
+        card, receipt = shops.pay("card", 1), shops.pay("receipt", 1)
+
+        async def pay() -> None:
+            try:
+                await card()
+            except limpet.CallError:
+                await card()
+            await receipt()
+
+        await shops.run(pay)
+    assert shops.events == ["-card", "card", "-receipt", "receipt"]
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+async def test_call_in_an_independent_step_is_asked_anew_unless_the_step_has_gone_on(is_retried: bool) -> None:
+    async with open_shops() as shops:
+        mail, receipt = shops.pay("mail", 1), shops.pay("receipt", 1)
+
+        async def send() -> None:
+            await mail()
+            if is_retried:
+                await receipt()
+
+        async def order() -> None:
+            with contextlib.suppress(limpet.CallError):
+                await limpet.step("mail", send, independent=True)
+            await (limpet.step("mail", send, retry=True) if is_retried else receipt())
+
+        await shops.run(order)
+    assert shops.events == (
+        ["-mail", "mail", "-receipt", "receipt"] if is_retried else ["-mail", "-receipt", "mail", "receipt"]
+    )
+
+
+@pytest.mark.parametrize("at_most_once", [False, True])
+@pytest.mark.parametrize("method", ["run_with_retry", "plan"])
+async def test_retry_continues_a_failed_call_two_keys_deep(method: str, at_most_once: bool) -> None:
+    ids, steps = [], []
+
+    async def pay() -> None:
+        steps.append(limpet.step_id())
+
+    async def refund() -> None:
+        ids.append(limpet.current_call_id())
+        await limpet.step("pay", pay, at_most_once=at_most_once)
+        assert len(ids) > 1
+
+    async with open_shops() as shops:
+        shops.bodies.update(refund=refund, account=lambda: shops.cls.key("refund").run())
+        await shops.run(lambda: shops.cls.key("account").run(), method)
+        runs = [run for request, run, _ in shops.cluster._runs.values() if request.input["key"] == "refund"]
+    assert (len(steps), len(runs), ids) == (1, 2, [runs[0].id] * 2)
+
+
+async def test_failed_call_whose_steps_are_not_recorded_gives_the_same_failure() -> None:
+    async with open_shops(record=False) as shops:
+
+        async def refund() -> None:
+            await limpet.step("pay", shops.events.append, "pay")
+            raise ValueError
+
+        shops.bodies["refund"] = refund
+        with pytest.raises(limpet.CallError, match=r"(?s)ValueError.*shop/refund run \(run .*step forget --call"):
+            await shops.run(lambda: shops.cls.key("refund").run())
+    assert shops.events == ["pay"]
+
+
+async def test_timer_that_polls_is_told_how_to_ask_anew() -> None:
+    async with open_shops() as shops:
+        status = shops.pay("status")
+
+        async def poll() -> None:
+            await status()
+            raise limpet.AppError("not_ready", "not ready")
+
+        await shops.run(poll, "plan")
+        timer = shops.cluster.timers(shops.cls, "order")["run"]
+    assert (timer.failures, shops.events) == (3, ["status"])
+    assert "call a shared method" in timer.error.reason and "--key shop/order --timer TIMER" in timer.error.reason
+
+
+async def test_timer_with_too_many_calls_halts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_fake_cluster, "_MAX_TIMER_CALLS", 2)
+    async with open_shops() as shops:
+        status, numbers = shops.pay("status"), itertools.count()
+
+        async def poll() -> None:
+            await limpet.step("its calls are dropped", status)
+            await shops.pay(f"key {next(numbers)}")()
+            raise ValueError
+
+        await shops.run(poll, "plan")
+        await shops.cluster.advance("1h")
+        timer = shops.cluster.timers(shops.cls, "order")["run"]
+    assert timer.failures == 3 and "more than 2 calls" in str(timer.error)
+
+
+async def test_notes_do_not_pile_up() -> None:
+    async with open_shops() as shops:
+        status = shops.pay("status")
+
+        async def descend(depth: int) -> None:
+            await status()
+            assert depth < 4
+            shops.bodies[f"key {depth}"] = lambda: descend(depth + 1)
+            await shops.cls.key(f"key {depth}").run_with_retry()
+
+        with pytest.raises(limpet.CallError) as caught:
+            await shops.run(lambda: descend(0))
+    assert caught.value.reason.count("Note from Limpet") == 1
+
+
+@pytest.mark.parametrize("new_work", ["call", "step", "ordinary call"])
+@in_virtual_time
+async def test_call_with_a_fresh_timestamp_does_not_pay_again(new_work: str) -> None:
+    async with open_shops() as shops:
+        card, timestamps = shops.pay("card"), itertools.count()
+
+        async def order() -> None:
+            if (timestamp := next(timestamps)) == 0 or new_work == "call":
+                await shops.cls.key("card").run_once(timestamp)
+                raise ValueError
+            await (card() if new_work == "ordinary call" else limpet.step("pay", card, at_most_once=True))
+
+        if new_work == "ordinary call":
+            await shops.run(order)
+        else:
+            with pytest.raises(
+                limpet.CallError, match=r"must not begin.*limpet step forget --call \S+ --run"
+            ) as caught:
+                await shops.run(order)
+            assert (caught.value.code, shops.events) == ("limpet.step_refused", ["card"])
+    assert now() == (0 if new_work == "ordinary call" else 10)
+
+
+@pytest.mark.parametrize("inner_step", ["returns", "fails"])
+@in_virtual_time
+async def test_call_below_a_stored_outcome_counts_as_asked_for(inner_step: str) -> None:
+    async with open_shops() as shops:
+        shops.pay("card")
+
+        async def pay() -> None:
+            await shops.cls.key("card").run_once(0)
+            assert inner_step == "returns"
+
+        async def tool() -> None:
+            with contextlib.suppress(AssertionError):
+                await limpet.step("pay", pay)
+
+        async def order() -> None:
+            await limpet.step("tool", tool)
+            await shops.cls.key("card").run_once(1)
+
+        shops.cluster.kill_worker_after_step("tool")
+        await shops.run(order)
+    assert (shops.events, now()) == (["card", "card"], 0)
+
+
+async def test_found_call_whose_run_is_gone_is_not_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
+    wait = _fake_cluster._Transport._wait_for_output
+
+    async def forget_card(transport: Any, run_id: str) -> Any:
+        if transport._cluster._runs[run_id][2].done() and codes:
+            raise RunIsGone("no such run")
+        return await wait(transport, run_id)
+
+    async with open_shops() as shops:
+        card, codes = shops.pay("card"), []
+
+        async def order() -> None:
+            try:
+                await card()
+            except limpet.CallError as error:
+                codes.append(error.code)
+            else:
+                codes.append("paid")
+                await asyncio.sleep(0)
+                raise ValueError
+
+        monkeypatch.setattr(_fake_cluster._Transport, "_wait_for_output", forget_card)
+        await shops.run(order)
+    assert codes == ["paid", "limpet.not_recorded"]
