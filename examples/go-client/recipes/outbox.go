@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"crypto/rand"
+	"errors"
 	"slices"
 
 	limpet "github.com/limpet-dev/limpet/client"
@@ -55,7 +56,10 @@ func (c *Customer) Buy(ctx limpet.Context, item string) (int, error) {
 // Deliver is the method of the timer. It sends the oldest wishes.
 func (c *Customer) Deliver(ctx limpet.Context, _ none) (none, error) {
 	n := min(len(c.State.Outbox), batch)
-	if _, err := c.receive.Call(ctx, "main", c.State.Outbox[:n]); err != nil {
+	_, err := c.receive.Call(ctx, "main", c.State.Outbox[:n])
+	if failed, ok := errors.AsType[*limpet.RunError](err); ok && failed.Code == limpet.CodeNotRecorded {
+		n = 0 // the outcome of an earlier try's call is gone, so a new timer sends the batch again
+	} else if err != nil {
 		return none{}, err
 	}
 	if c.State.Outbox = c.State.Outbox[n:]; len(c.State.Outbox) > 0 {

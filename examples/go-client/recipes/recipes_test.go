@@ -11,9 +11,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
 )
@@ -116,6 +118,25 @@ func TestWishesArriveOnceAndInOrder(t *testing.T) {
 		s.Advance(2 * time.Second)
 		equal(t, call[[]string](s, "warehouse/main/show", none{}), items)
 		equal(t, len(s.Timers("customer", "ada")), 0)
+	})
+}
+
+func TestWishesAreSentAgainIfTheOutcomeOfTheirCallIsGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		isFirst := true
+		loseFirst := func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+			if r, ok := request.(*compatv1.TriggerWorkflowRequest); ok && r.GetName() == "warehouse.receive" && isFirst {
+				isFirst = false
+				return &limpet.RunError{Code: limpet.CodeNotRecorded}
+			}
+			return invoke(ctx, method, request, reply, conn, opts...)
+		}
+		s := shop{limpettest.New(t, limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(loseFirst))), t}
+		s.StartWorker(declareAll(s.Client()))
+		call[int](s, "customer/ada/buy", "lamp")
+		s.Advance(0) // a failed try would pause the timer
+		equal(t, call[[]string](s, "warehouse/main/show", none{}), []string{"lamp"})
+		equal(t, isFirst, false)
 	})
 }
 

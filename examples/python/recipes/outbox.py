@@ -38,8 +38,12 @@ class Customer(limpet.Stored[Account]):
 
     @limpet.method(timer_only=True)
     async def deliver(self) -> None:
-        await Warehouse.key("main").receive(self.state.outbox[:BATCH])
-        del self.state.outbox[:BATCH]
+        try:
+            await Warehouse.key("main").receive(self.state.outbox[:BATCH])
+            del self.state.outbox[:BATCH]
+        except limpet.CallError as error:
+            if error.code != "limpet.not_recorded":  # otherwise, a new timer sends the batch again
+                raise
         if self.state.outbox:
             self.timer("deliver").deliver()
 

@@ -29,9 +29,8 @@ class Order(limpet.Stored[Payment]):
 
     @limpet.method(timer_only=True)  # another caller would have new steps, and pay again
     async def charge(self, cents: int) -> None:
-        call = limpet.current_call()
         try:
-            await call.step("bank", ask_bank, self.key, cents, at_most_once=True)
+            await limpet.step("bank", ask_bank, self.key, cents, at_most_once=True)
             self.state.status = "paid"
         except Exception:  # the bank has failed, or the worker has died during the step
             logging.exception("ask the bank about the order %s", self.key)

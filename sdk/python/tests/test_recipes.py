@@ -83,6 +83,24 @@ async def test_wishes_arrive_once_and_in_order_although_the_answers_are_lost():
         assert cluster.timers(recipe.Customer, "ada") == {}
 
 
+async def test_wishes_are_sent_again_if_the_outcome_of_their_call_is_gone():
+    recipe, call_ids = load("outbox"), []
+
+    class Forgetful:
+        async def receive(self, wishes):
+            call_ids.append(limpet.current_call_id())
+            if call_ids[-1] == call_ids[0]:  # as for each try of the first timer
+                raise limpet.CallError("run", "FAILED", "the outcome is gone", "limpet.not_recorded")
+            await warehouse.receive(wishes)
+
+    async with FakeCluster(recipe.app) as cluster:
+        warehouse = recipe.Warehouse.key("main")
+        recipe.Warehouse.key = lambda _: Forgetful()
+        await recipe.Customer.key("ada").buy("lamp")
+        await cluster.advance("1m")
+        assert (await warehouse.show(), cluster.timers(recipe.Customer, "ada")) == (["lamp"], {})
+
+
 async def test_wishes_of_a_deleted_and_reused_key_arrive():
     recipe = load("outbox")
     async with FakeCluster(recipe.app) as cluster:

@@ -1,5 +1,5 @@
 import { randomUUID } from 'node:crypto';
-import { App, Stored } from 'limpet';
+import { App, CallError, Stored } from 'limpet';
 import { z } from 'zod';
 
 const batch = 100;
@@ -16,7 +16,12 @@ class Customer extends Stored<{ sender: string; count: number; outbox: Wish[] }>
   }
 
   async deliver() {
-    await warehouses.key('main').receive(this.state.outbox.splice(0, batch));
+    try {
+      await warehouses.key('main').receive(this.state.outbox.slice(0, batch));
+      this.state.outbox.splice(0, batch);
+    } catch (error) {
+      if (!(error instanceof CallError && error.code === 'limpet.not_recorded')) throw error;
+    }
     if (this.state.outbox.length > 0) this.timer('deliver').deliver();
   }
 }

@@ -16,9 +16,8 @@ class Order extends Stored<{ status: string; cents: number }> {
   }
 
   async charge(cents: number) {
-    const call = currentCall();
     try {
-      await call.step('bank', () => askBank(this.key, cents), { atMostOnce: true });
+      await currentCall().step('bank', () => askBank(this.key, cents), { atMostOnce: true });
       this.state.status = 'paid';
     } catch (error) {
       log.error(`ask the bank about the order ${this.key}: ${error}`);
