@@ -119,7 +119,9 @@ test('an attempt logs 20 originals, and no copy that passes through an outer ste
   captureWarnings(t, originals);
   await scripted({}).run('k', async () => {
     for (let i = 0; i < 30; i++) {
-      const outer = currentCall().step('tool', () => currentCall().step('card', (): unknown => post('/')), { retry: true });
+      const outer = currentCall().step('tool', () => currentCall().step('card', (): unknown => post('/')), {
+        retry: true,
+      });
       await outer.catch((error) => assert.throws(() => error.config, /has no member config/));
     }
   });
