@@ -317,6 +317,24 @@ async def test_error_that_was_being_stored_at_a_timeout_is_stored(monkeypatch: p
     assert [record.status for record in run.steps.load()] == [StepStatus.FAILED]
 
 
+@pytest.mark.parametrize("end", ["return", "raise", "wait"])
+async def test_outcome_is_stored_after_a_timeout_without_a_retry(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+    store = SlowStore(monkeypatch, has_arrived=False)
+
+    async def method(_: Any) -> None:
+        await store.time_out(limpet.step("pay", str, "paid", at_most_once=True))
+        if end == "raise":
+            raise ValueError("too slow")
+        if end == "wait":
+            await asyncio.wait_for(store.has_stored.wait(), 10)
+
+    async with keys_of(Memory) as keys:
+        with pytest.raises(limpet.CallError, match="too slow") if end == "raise" else contextlib.nullcontext():
+            await keys.run(method)
+        [(_, run, _)] = keys.cluster._runs.values()
+        assert run.steps.records["pay", 1].value == '"paid"'
+
+
 async def test_retry_after_a_timeout_streams_only_the_remaining_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[asyncio.Timeout] = []
     attempts, stream = itertools.count(), _fake_cluster._Attempt.stream

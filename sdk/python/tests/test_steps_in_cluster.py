@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import logging
 import time
 from types import SimpleNamespace
 from typing import Any
@@ -41,8 +42,9 @@ async def test_calls_are_found_in_any_order_in_a_namespace(
 async def test_runs_of_the_sdk_and_warnings_belong_to_the_handle(limpet_cluster: DevCluster) -> None:
     app, queue, children, failed = limpet.App(), JobQueue(), [], set()
 
-    async def decline() -> None:
-        raise ValueError(object())
+    async def decline(key: str) -> None:
+        logging.warning("declining %s", key)
+        raise ValueError("the original")
 
     @app.stateful()
     class Queued(limpet.Stateful):
@@ -51,7 +53,7 @@ async def test_runs_of_the_sdk_and_warnings_belong_to_the_handle(limpet_cluster:
             call = limpet.current_call()
             await queue.add(lambda: call.run(child.aio_run, {"key": self.key}))
             with contextlib.suppress(ValueError):
-                await queue.add(lambda: call.step(f"pay {self.key}", decline, at_most_once=True))
+                await queue.add(lambda: call.step(f"pay {self.key}", decline, self.key, at_most_once=True))
             if self.key not in failed:
                 failed.add(self.key)
                 raise OSError("first attempt")
@@ -69,7 +71,7 @@ async def test_runs_of_the_sdk_and_warnings_belong_to_the_handle(limpet_cluster:
     assert sorted(children) == list("abc")
     for key, call in calls.items():
         log = limpet_cluster.run("run", "logs", call.run_id)
-        assert log.count("get a copy that lacks") == log.count(f"the step 'pay {key}' has raised") == 1
+        assert log.count("declining") == log.count(f"declining {key}") == 1 and "ValueError: the original" not in log
 
 
 async def test_later_attempt_runs_only_after_its_start_is_accepted(
