@@ -1,6 +1,7 @@
 """The types, functions and errors of `limpet.step`. The contract has the rules that all libraries share."""
 
 import asyncio
+import contextlib
 import enum
 import functools
 import itertools
