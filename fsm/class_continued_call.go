@@ -14,7 +14,7 @@ import (
 // with its child key continues it: a new run takes over its ID, its steps and its own calls, just as the next try of a timer does.
 // It is a new run because a caller could otherwise read the old failure from a node that lags behind.
 //
-//  1. The caller's attempt fails. releaseFailedCalls leaves only the marked child key of each failed call.
+//  1. The caller's attempt fails, or it retries a step. releaseIfFailed leaves only the marked child key of the failed call.
 //  2. A trigger meets the marked key. If the failed run has left the state, planContinuation makes the node fetch its record.
 //  3. continueCall gives the new run the steps and the calls.
 //
@@ -53,22 +53,42 @@ func IsAtMostOnceMethod(v *state.Version) bool {
 
 // releaseFailedCalls lets the next attempt of the call t continue its failed calls, and start its other failed runs anew.
 func (m *Machine) releaseFailedCalls(t state.TaskRunID) {
+	for _, child := range slices.Collect(m.st.ChildKeys(t, "")) {
+		m.releaseIfFailed(&child)
+	}
+}
+
+// releaseFailedCall is like releaseFailedCalls for one call, whose step the running attempt of t retries.
+func (m *Machine) releaseFailedCall(t state.TaskRunID, call state.RunID) {
 	s := m.st
+	if r, isInState := s.Run(call); isInState {
+		if found, _ := s.ChildRun(r.ChildKey); found == call && r.ParentTaskRun == t {
+			m.releaseIfFailed(&state.ChildKey{Key: r.ChildKey, Run: call})
+		}
+		return
+	}
 	for _, child := range slices.Collect(s.ChildKeys(t, "")) {
-		if child.IsMarked() || isFailureKept(s.View, t, child.Run) {
-			continue
+		if child.Run == call {
+			m.releaseIfFailed(&child)
 		}
-		mark, hasFailed := s.FailedChild(child.Key)
-		if r, isInState := s.Run(child.Run); isInState {
-			hasFailed = r.Status == state.Failed && !s.MustTaskRun(r.Tasks[0]).MustNotStartAgain()
-		}
-		if !hasFailed {
-			continue
-		}
-		s.ForgetChildKey(child.Key, child.Run)
-		if MethodOfChild(s.View, &child) != nil && !child.IsOfHook() {
-			s.MarkChildKey(child.Key, child.Run, mark.HasBegun())
-		}
+	}
+}
+
+func (m *Machine) releaseIfFailed(child *state.ChildKey) {
+	s := m.st
+	if child.IsMarked() || isFailureKept(s.View, child.Parent(), child.Run) {
+		return
+	}
+	mark, hasFailed := s.FailedChild(child.Key)
+	if r, isInState := s.Run(child.Run); isInState {
+		hasFailed = r.Status == state.Failed && !s.MustTaskRun(r.Tasks[0]).MustNotStartAgain()
+	}
+	if !hasFailed {
+		return
+	}
+	s.ForgetChildKey(child.Key, child.Run)
+	if MethodOfChild(s.View, child) != nil && !child.IsOfHook() {
+		s.MarkChildKey(child.Key, child.Run, mark.HasBegun())
 	}
 }
 

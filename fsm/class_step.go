@@ -70,6 +70,10 @@ func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
+	if step.GetStatus() == limpetv1.MethodStep_CALL_RETRIED && s.Has(feature.ContinuedCalls) {
+		m.releaseFailedCall(t.ID, state.RunID(step.GetName()))
+		return Result{}, nil
+	}
 	if stepErrorKind(s.View, step) != 0 {
 		old, isRepeated := s.StepError(t.ID, step.GetName(), step.GetCount(), step.GetOrder())
 		if !isRepeated {

@@ -41,6 +41,13 @@ func TestRetryContinuesAFailedCall(t *testing.T) {
 		{"from the history", pays + "archive" + retry + continuesKid + hasReceipt},
 		{"if it leaves the memory before the trigger", pays + "fail order.b\nsleep 5s\narchive" + asks + continuesKid + hasReceipt},
 		{"after a later call of its key", pays + "trigger other c.a sticky=c/2\ncommit other.a n=1" + retry + continuesKid + hasReceipt},
+		{"in a step that the attempt retries", pays + "step order.b kid retried" + asks + continuesKid + hasReceipt + "\n? method-steps order.b => none"},
+		{"in such a step, from the history", pays + "archive\nstep order.b kid retried" + asks + continuesKid + hasReceipt},
+		{"not in such a step after a fallback", pays + "step order.b kid failed\nstep order.b kid retried" + asks + findsKid},
+		{
+			"not again after a repeated request",
+			pays + "step order.b kid retried" + asks + "\nfail again.a\nstep order.b kid retried\ntrigger repeated c.a sticky=c/2 parent=order.b key=refund\n? same again repeated => true",
+		},
 		{"only once in an attempt", pays + retry + "\nfail again.a\ntrigger repeated c.a sticky=c/2 parent=order.b key=refund\n? same again repeated => true"},
 		{"with the first ID in an operator's retry", pays + retry + "\nfail again.a\ncancel order\nretry order\n? again.a => ASSIGNED attempt=1..." + continuesKid + hasReceipt},
 		{"with its completed calls", wallet + "commit wallet.a n=1\nfail kid.a\narchive" + retry + findsWallet},

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// playMethodStep plays `step RUN.TASK NAME[#COUNT] OUTCOME [ATTEMPT [WORKER]]`. The OUTCOME is JSON, started, error, failed if NAME is a
+// playMethodStep plays `step RUN.TASK NAME[#COUNT] OUTCOME [ATTEMPT [WORKER]]`. The OUTCOME is JSON, started, error, failed or retried if NAME is a
 // call, or raised:ORDER, cancelled:ORDER or unstorable:ORDER, with a further :kept. With a WORKER, the result is late.
 func (p *scenarioPlayer) playMethodStep(args []string) {
 	t := p.task(args[0])
@@ -25,8 +25,8 @@ func (p *scenarioPlayer) playMethodStep(args []string) {
 		order, step.IsKept = strings.CutSuffix(order, ":kept")
 		step.Status, step.Error = limpetv1.MethodStep_Status(limpetv1.MethodStep_Status_value[strings.ToUpper(kind)]), kind+":"+order
 		step.Order = int64(atoi(p.t, order))
-	case "failed":
-		step.Status, step.Name, step.Order = limpetv1.MethodStep_CALL_FAILED, p.id(name), 1
+	case "failed", "retried":
+		step.Status, step.Name, step.Order = limpetv1.MethodStep_Status(limpetv1.MethodStep_Status_value["CALL_"+strings.ToUpper(kind)]), p.id(name), 1
 	case "started":
 		step.Status = limpetv1.MethodStep_STARTED
 	case "error":

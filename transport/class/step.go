@@ -122,7 +122,7 @@ func isAttemptOver(err error) bool {
 }
 
 func isStepError(x *limpetv1.MethodStep) bool {
-	return x.GetStatus() >= limpetv1.MethodStep_RAISED && x.GetStatus() <= limpetv1.MethodStep_CALL_FAILED
+	return x.GetStatus() >= limpetv1.MethodStep_RAISED && x.GetStatus() <= limpetv1.MethodStep_CALL_RETRIED
 }
 
 func stepMessage(x *state.DurableStep) *limpetv1.MethodStep {
@@ -166,10 +166,10 @@ func checkStep(x *limpetv1.MethodStep) error {
 		return input.Invalid("step.status", status.String(), "needs a value, and can't be used with an error", "use the value null for a function without a result")
 	case isStepError(x) && (x.GetOrder() == 0 || x.GetStreamed() != ""):
 		return input.Invalid("step.status", status.String(), "needs an order, and can't be used with streamed chunks", "")
-	case status == limpetv1.MethodStep_CALL_FAILED && (!ids.Valid(x.GetName()) || x.GetCount() != 1 || x.GetOrder() != 1):
+	case (status == limpetv1.MethodStep_CALL_FAILED || status == limpetv1.MethodStep_CALL_RETRIED) && (!ids.Valid(x.GetName()) || x.GetCount() != 1 || x.GetOrder() != 1):
 		return input.Invalid("step.status", status.String(), "needs the ID of a run as its name, and 1 as its count and order", "")
-	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_CALL_FAILED:
-		return input.Invalid("step.status", status.String(), "must be STARTED, DONE, FAILED, RAISED, UNSTORABLE, CANCELLED or CALL_FAILED", "")
+	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_CALL_RETRIED:
+		return input.Invalid("step.status", status.String(), "must be STARTED, DONE, FAILED, RAISED, UNSTORABLE, CANCELLED, CALL_FAILED or CALL_RETRIED", "")
 	}
 	return nil
 }

@@ -168,6 +168,9 @@ const (
 	// This is no step: a call of another key has failed, and the method has gone on. All later attempts get the same failure.
 	// The name is the ID of the call's run, count and order are 1, and error describes the call. LoadSteps omits it. Since level 11.
 	MethodStep_CALL_FAILED MethodStep_Status = 7
+	// This stores nothing: a step that the attempt retries has made a call that has failed. The next trigger with its child key
+	// continues the call, as after a failed attempt, unless it has an entry CALL_FAILED. It has the same fields. Since level 11.
+	MethodStep_CALL_RETRIED MethodStep_Status = 8
 )
 
 // Enum value maps for MethodStep_Status.
@@ -181,6 +184,7 @@ var (
 		5: "UNSTORABLE",
 		6: "CANCELLED",
 		7: "CALL_FAILED",
+		8: "CALL_RETRIED",
 	}
 	MethodStep_Status_value = map[string]int32{
 		"STATUS_UNSPECIFIED": 0,
@@ -191,6 +195,7 @@ var (
 		"UNSTORABLE":         5,
 		"CANCELLED":          6,
 		"CALL_FAILED":        7,
+		"CALL_RETRIED":       8,
 	}
 )
 
@@ -2240,7 +2245,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
 	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\x12-\n" +
 	"\x06upload\x18\x05 \x01(\v2\x15.limpet.v1.UploadPartR\x06upload\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\tR\brevision\"\xac\x03\n" +
+	"\brevision\x18\x06 \x01(\tR\brevision\"\xbf\x03\n" +
 	"\n" +
 	"MethodStep\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -2254,7 +2259,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x05order\x18\b \x01(\x03R\x05order\x12\x17\n" +
 	"\ais_kept\x18\t \x01(\bR\x06isKept\x12%\n" +
 	"\x0fis_at_most_once\x18\n" +
-	" \x01(\bR\fisAtMostOnce\"\x7f\n" +
+	" \x01(\bR\fisAtMostOnce\"\x91\x01\n" +
 	"\x06Status\x12\x16\n" +
 	"\x12STATUS_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aSTARTED\x10\x01\x12\b\n" +
@@ -2266,7 +2271,8 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"UNSTORABLE\x10\x05\x12\r\n" +
 	"\tCANCELLED\x10\x06\x12\x0f\n" +
-	"\vCALL_FAILED\x10\a\"4\n" +
+	"\vCALL_FAILED\x10\a\x12\x10\n" +
+	"\fCALL_RETRIED\x10\b\"4\n" +
 	"\bStepName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\"@\n" +

@@ -395,6 +395,11 @@ export const MethodStep_Status = {
    * The name is the ID of the call's run, count and order are 1, and error describes the call. LoadSteps omits it. Since level 11.
    */
   CALL_FAILED: "CALL_FAILED",
+  /**
+   * CALL_RETRIED - This stores nothing: a step that the attempt retries has made a call that has failed. The next trigger with its child key
+   * continues the call, as after a failed attempt, unless it has an entry CALL_FAILED. It has the same fields. Since level 11.
+   */
+  CALL_RETRIED: "CALL_RETRIED",
 } as const;
 
 export type MethodStep_Status = typeof MethodStep_Status[keyof typeof MethodStep_Status];
@@ -408,6 +413,7 @@ export namespace MethodStep_Status {
   export type UNSTORABLE = typeof MethodStep_Status.UNSTORABLE;
   export type CANCELLED = typeof MethodStep_Status.CANCELLED;
   export type CALL_FAILED = typeof MethodStep_Status.CALL_FAILED;
+  export type CALL_RETRIED = typeof MethodStep_Status.CALL_RETRIED;
 }
 
 /** StepName identifies a step of a call, like the same fields of MethodStep. */
