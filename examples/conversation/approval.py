@@ -36,7 +36,7 @@ class Support(limpet.Stored[dict[str, str]]):
         results = DeferredToolResults(approvals={**approvals})
         try:
             return describe((await self.history.run(agent, deferred_tool_results=results)).output)
-        except Exception as error:  # A failed call would forget its payment, and leave the question open.
+        except Exception as error:  # A failed call keeps only the outcomes of its payments.
             if isinstance(error, limpet.AppError) and error.code == "not_waiting":
                 raise
             logging.exception("the turn has failed")

@@ -4,7 +4,7 @@ import asyncio
 import functools
 import itertools
 import json
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ParamSpec
 
@@ -47,14 +47,18 @@ class Gate:
 class Shop:
     """Has the agent, and records what its model and its tools have done."""
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, capabilities: Sequence[Any] = (), **options: Any) -> None:
         self.answers: list[list[Any]] = [["Hello ", "there"]]
         self.requests: list[list[ModelMessage]] = []
         self.paid: list[int] = []
+        self.next_answer: Callable[[], list[Any]] | None = None  # replaces the script
         self.gate = Gate()
         self._ids = itertools.count()
         self.agent: Agent[Any, Any] = Agent(
-            FunctionModel(stream_function=self._answer), name="shop", capabilities=[Durability()], **options
+            FunctionModel(stream_function=self._answer),
+            name="shop",
+            capabilities=[*capabilities, Durability()],
+            **options,
         )
 
         @self.agent.tool_plain(metadata={"limpet": {"at_most_once": True}})
@@ -94,7 +98,8 @@ class Shop:
             lambda message: all(part.part_kind != "user-prompt" for part in message.parts), reversed(messages)
         )
         number = sum(isinstance(message, ModelResponse) for message in since_prompt)
-        for index, item in enumerate(self.answers[min(number, len(self.answers) - 1)]):
+        answer = self.next_answer() if self.next_answer else self.answers[min(number, len(self.answers) - 1)]
+        for index, item in enumerate(answer):
             if isinstance(item, Exception):
                 raise item
             if isinstance(item, Gate):

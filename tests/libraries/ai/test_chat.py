@@ -25,10 +25,11 @@ from pydantic_ai import (
     ToolReturn,
     UserError,
 )
+from pydantic_ai.capabilities import ProcessHistory
 from pydantic_ai.messages import ModelMessagesTypeAdapter, ModelResponse, TextPart
 from pydantic_ai.models.function import DeltaThinkingPart, DeltaToolCall
 from pydantic_ai.ui.vercel_ai.response_types import DataChunk
-from scripted_agent import Gate, Shop, Use, in_loop
+from scripted_agent import Gate, Shop, Use, describe, in_loop
 
 Json = dict[str, Any]
 Build = Callable[[Json | None, list[Json]], Json]
@@ -115,7 +116,8 @@ class Page:
             if chunk.restart:
                 values, earlier_values = [], values
             values += [chunk.value or chunk.text] if chunk.value or chunk.text else []
-        last = (await call.result())["last"]
+        result = await call.result()
+        last = result.pop("last")
         turn, *rest = values
         chunks: list[Json] = []
         for value in rest:
@@ -130,7 +132,8 @@ class Page:
         answer = self._build(by_role.pop("assistant", None), chunks[:-1] if kinds[-1] == "error" else chunks)
         messages = [*by_role.values(), *[answer] * bool(answer["parts"])]
         stored = (await self.key.messages())["turns"][-1]
-        assert stored == {"position": turn["position"], "call": call.run_id, "messages": messages}
+        assert stored == {"position": turn["position"], "call": call.run_id, "messages": messages, **result}
+        assert result == ({"error": chunks[-1]["errorText"]} if end == "error" else {})
         assert last == messages[-1]["id"]
         return Reply(call.run_id, values, earlier_values, messages, last)
 
@@ -159,7 +162,7 @@ async def open_page(shop: Shop, build: Build) -> AsyncIterator[Page]:
 
     @app.stateful()
     class Conversation(Chat[dict[str, str]]):
-        agent = shop.agent
+        agent, failures = shop.agent, 0
 
         @property
         def run_options(self) -> Json:
@@ -189,6 +192,18 @@ async def open_page(shop: Shop, build: Build) -> AsyncIterator[Page]:
 
         async def first_item(self) -> str:
             return (await self.history.read(0, 1))[0].model_dump_json()
+
+        async def wait_for_key(self) -> None:
+            """Returns after the key's earlier calls have ended, and doesn't use the history."""
+
+        async def clear(self) -> None:
+            self.history.clear()
+
+        async def chat_and_fail(self, request: Any) -> None:
+            await self.chat(request)
+            if Conversation.failures:
+                Conversation.failures -= 1
+                raise ValueError
 
         async def title(self) -> str:
             return self.state["title"]
@@ -253,7 +268,6 @@ async def test_bad_requests_are_refused(build: Build) -> None:
         ({"message": user("x") | {"parts": []}}, "request.message.parts is []"),
         ({"message": user("x") | {"metadata": nested(100)}}, "levels"),
         ({"message": user("x"), "replace": 1}, "request.replace is 1"),
-        ({"message": user("x" * (2 << 20), "m")}, "the limit is"),
         ({"approvals": [{"id": "a", "approved": "false"}]}, "approved is 'false'"),
         ({"approvals": [{"id": "a"}]}, "request.approvals.0.approved is missing"),
         ({"approvals": [{"id": "a", "approved": True}], "replace": True}, "needs a message"),
@@ -708,41 +722,90 @@ async def test_large_turns(build: Build) -> None:
         assert (answer["id"], outline(answer)) == (last, ["|", "tool-dump output-available", "|", "ok"])
 
 
-@pytest.mark.parametrize("value", ["x" * 4_000_000, "half \ud83d", nested(250)], ids=["large", "half", "deep"])
+TOO_LARGE = "The answer is too large to store."
+
+
 @in_loop
-async def test_a_turn_that_cannot_be_stored_is_shortened(build: Build, value: Any) -> None:
+async def test_a_message_that_leaves_no_room_is_refused_before_any_step(build: Build) -> None:
     shop = Shop()
 
-    @shop.agent.tool_plain(metadata={"limpet": False})
+    @shop.agent.tool_plain
+    def dump() -> str:
+        return "x" * 2_000_000
+
+    async with open_page(shop, build) as page:
+        error = await page.refusal({"message": user("x" * (2 << 20), "m")})
+        assert error.code == "too_large" and "the limit is 2097152" in error.reason and not shop.requests
+        shop.script([Use("dump")], [Use("locate", id="c"), Use("refund", {"dollars": 1}, "a")], ["ok"])
+        await page.key.chat({"message": user("one")})
+        approvals = [decide((await page.key.messages())["turns"][0]["call"], "a")]
+        outputs = [{"toolCallId": "c", "output": "y" * 1_500_000}]
+        assert (await page.refusal({"approvals": approvals, "outputs": outputs})).code == "too_large"
+        assert not shop.paid
+        assert "error" not in await page.key.chat({"approvals": approvals, "outputs": [{"toolCallId": "c"}]})
+
+
+@pytest.mark.parametrize(
+    ("value", "problem", "error"),
+    [
+        ("x" * 4_000_000, "is too large to store", TOO_LARGE),
+        ("x" * 3_100_000, "is too large to store", TOO_LARGE),
+        ("half \ud83d", "can't be stored", "The answer has failed."),
+        (nested(250), "can't be stored", "The answer has failed."),
+        (object(), "can't be stored", "The answer has failed."),
+    ],
+    ids=["large for a step", "large for the turn", "half", "deep", "no JSON"],
+)
+@in_loop
+async def test_a_result_that_cannot_be_stored_ends_the_answer(
+    build: Build, value: Any, problem: str, error: str
+) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain(metadata={"limpet": {} if error == TOO_LARGE else False})
     async def dump() -> Any:
         return value
 
-    shop.script([Use("pay", {"dollars": 1})], [Use("dump")], [Use("refund", {"dollars": 2}, "a")], ["ok"])
+    shop.script([Use("dump"), Use("pay", {"dollars": 1})], [Use("pay", {"dollars": 2})])
     async with open_page(shop, build) as page:
-        await page.key.chat({"message": user("one")})
-        assert (await page.refusal({"message": user("one"), "replace": True})).code == "cannot_undo"
+        reply = await page.say("one", "error")
+        _, dumped, paid = reply.messages[1]["parts"]
+        assert problem in dumped["errorText"] and paid["output"] == "paid 1"
+        assert reply.values[-1]["errorText"] == error
+        shop.script(["ok"])
+        await page.say("two")
+    assert shop.paid == [1] and shop.seen()[-3:] == ["failed", "success: paid 1", "user: two"]
+
+
+@pytest.mark.parametrize("size", [1_200_000, 4_000_000], ids=["large for the turn", "large for a step"])
+@in_loop
+async def test_an_answer_that_does_not_fit_ends_before_its_tools(build: Build, size: int) -> None:
+    shop = Shop()
+
+    @shop.agent.tool_plain
+    def dump() -> str:
+        return "x" * 2_000_000
+
+    long_text = ["y" * 100_000] * (size // 100_000)
+    shop.script([Use("dump"), Use("pay", {"dollars": 1})], [*long_text, Use("pay", {"dollars": 2})])
+    async with open_page(shop, build) as page:
+        assert (await page.key.chat({"message": user("one")}))["error"] == TOO_LARGE
         (turn,) = (await page.key.messages())["turns"]
-        await page.key.chat({"approvals": [decide(turn["call"], "a")]})
-        assert (await page.outlines())[-1][-1] == "ok"
-    assert "success: paid 1" in shop.seen() and shop.paid == [1, -2]
+    assert turn["error"] == TOO_LARGE and shop.paid == [1]
+    assert turn["messages"][1]["parts"][1]["output"] == "x" * 2_000_000
 
 
 @in_loop
-async def test_a_call_that_has_lost_its_input_cannot_be_approved(build: Build) -> None:
-    shop = Shop()
-
-    @shop.agent.tool_plain(metadata={"limpet": False})
-    async def dump() -> str:
-        return "x" * 4_000_000
-
-    @shop.agent.tool_plain(requires_approval=True)
-    async def erase(only: str = "everything") -> None: ...
-
-    shop.script([Use("dump")], [Use("erase", {"only": "y" * 10_000}, "a")])
+async def test_a_history_processor_does_not_shorten_the_stored_turn(build: Build) -> None:
+    shop = Shop(capabilities=[ProcessHistory(lambda messages: messages[-4:])])
     async with open_page(shop, build) as page:
-        await page.key.chat({"message": user("one")})
-        (turn,) = (await page.key.messages())["turns"]
-        assert (await page.refusal({"approvals": [decide(turn["call"], "a")]})).code == "not_waiting"
+        for ending, way in (["ok"], "chat"), ([ConnectionError()], "chat"), (["ok"], "say_by_hand"):
+            answers = iter([[Use("pay", {"dollars": 1})], [Use("look")], [Use("look")], ending])
+            shop.next_answer = lambda: next(answers)  # noqa: B023
+            await (page.key.chat({"message": user("one")}) if way == "chat" else page.key.say_by_hand("one"))
+            turn = (await limpet.read_list(page.cls, "ann", "history")).items[-1]
+            assert describe(turn.messages)[:4] == ["user: one", "call: pay", "success: paid 1", "call: look"]
+            assert len(turn.messages) == 7 + (ending == ["ok"]) and len(shop.requests[-1]) <= 4
 
 
 @in_loop

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import copy
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -10,7 +11,16 @@ import limpet
 import pytest
 from limpet.pydantic_ai import History
 from limpet.testing import FakeCluster
-from pydantic_ai import Agent, BinaryContent, DeferredToolRequests, DeferredToolResults, ToolReturn, UserError
+from pydantic_ai import (
+    Agent,
+    ApprovalRequired,
+    BinaryContent,
+    DeferredToolRequests,
+    DeferredToolResults,
+    ToolReturn,
+    UserError,
+)
+from pydantic_ai.capabilities import ProcessHistory
 from pydantic_ai.messages import ModelRequest, ModelResponse, TextPart, ThinkingPart, UserPromptPart
 from pydantic_ai.models.function import DeltaThinkingPart
 from scripted_agent import Shop, Use, describe, in_loop
@@ -125,10 +135,11 @@ async def test_messages_are_stored_exactly() -> None:
 @in_loop
 async def test_an_approval_continues_the_turn_and_a_prompt_declines_it() -> None:
     shop = Shop(output_type=[str, DeferredToolRequests])
-    shop.script([Use("look"), Use("refund", {"dollars": 5}, "r")], ["done"])
+    shop.script([Use("look"), Use("refund", {"dollars": 1})])
     approval = DeferredToolResults(approvals={"r": True})
     async with serve(recent=1) as (keys, _):
         await keys.do(lambda history: history.run(shop.agent, "one"))
+        shop.script([Use("look"), Use("refund", {"dollars": 5}, "r")], ["done"])
         await keys.do(lambda history: history.run(shop.agent, "two"))
         assert shop.seen()[-2:] == ["denied", "user: two"]
         await keys.do(lambda history: history.run(shop.agent, deferred_tool_results=approval))
@@ -280,3 +291,88 @@ async def test_a_turn_that_is_too_large_even_with_short_parts_leaves_a_note() ->
         await keys.do(lambda history: history.add([ModelRequest([UserPromptPart("one")]), ModelResponse(parts)]))
         ((_, note),) = await keys.turns()
     assert "too large to store" in note
+
+
+@pytest.mark.parametrize("is_next_turn", [False, True])
+@in_loop
+async def test_a_repeated_decision_does_not_answer_the_next_question(is_next_turn: bool) -> None:
+    shop = Shop(output_type=[str, DeferredToolRequests])
+    first, second = ([Use("refund", {"dollars": dollars}, "call_0")] for dollars in (1, 999))
+    shop.script(first, ["done"] if is_next_turn else second, ["done"])
+
+    def say(text: str) -> Work:
+        return lambda history: history.run(shop.agent, text)
+
+    def approve(asked: Any) -> Work:
+        results = asked.output.build_results(approve_all=True)
+        return lambda history: history.run(shop.agent, deferred_tool_results=results)
+
+    async with serve(recent=1) as (keys, _):
+        asked = await keys.do(say("one"))
+        asked_again = await keys.do(approve(asked))
+        if is_next_turn:
+            shop.script(["ok"])
+            await keys.do(say("two"))
+            shop.script(second, ["done"])
+            asked_again = await keys.do(say("three"))
+        with pytest.raises(limpet.CallError, match="the last turn waits for"):
+            await keys.do(approve(asked))
+        (turn,) = await keys.do(lambda history: history.last(1))
+        assert shop.paid == [-1] and turn.waiting.approvals == asked_again.output.approvals
+        assert (await keys.do(approve(asked_again))).output == "done"
+    assert shop.paid == [-1, -999]
+
+
+@pytest.mark.parametrize("way", ["run", "run_stream"])
+@in_loop
+async def test_the_turn_has_the_messages_as_they_were_before_a_processor(way: str) -> None:
+    def censor(messages: list[Any]) -> list[Any]:
+        messages = copy.deepcopy(messages[-3:])
+        for part in (part for message in messages for part in message.parts if part.part_kind == "user-prompt"):
+            part.content = "censored"
+        return [ModelRequest([UserPromptPart("summary")]), *messages]
+
+    shop = Shop(capabilities=[ProcessHistory(censor)])
+    answers = iter([[Use("pay", {"dollars": 1})], [Use("look")], ["ok"]])
+    shop.next_answer = lambda: next(answers)
+
+    async def by_hand(history: History) -> None:
+        async with shop.agent.run_stream("one") as streamed:
+            await streamed.get_output()
+        await history.add(streamed)
+
+    async with serve() as (keys, _):
+        await keys.do(by_hand if way == "run_stream" else lambda history: history.run(shop.agent, "one"))
+        assert await keys.turns() == [
+            ["user: one", "call: pay", "success: paid 1", "call: look", "success: {'stock': 3}", "text: ok"]
+        ]
+
+
+@in_loop
+async def test_a_prompt_that_cannot_be_stored_is_refused_before_the_run() -> None:
+    shop = Shop()
+    async with serve() as (keys, _):
+        with pytest.raises(limpet.CallError, match="the prompt can't be stored"):
+            await keys.do(lambda history: history.run(shop.agent, "half \ud83d"))
+        with pytest.raises(limpet.CallError) as caught:
+            await keys.do(lambda history: history.run(shop.agent, "x" * 2_500_000))
+    assert caught.value.code == "too_large" and not shop.requests
+
+
+@in_loop
+async def test_a_run_fails_if_its_turn_has_lost_a_value() -> None:
+    shop = Shop(output_type=[str, DeferredToolRequests])
+
+    @shop.agent.tool_plain(metadata={"limpet": False})
+    async def ask() -> None:
+        raise ApprovalRequired({"order": object()})
+
+    async def run(history: History) -> None:
+        with pytest.raises(limpet.StateError, match="has no JSON form"):
+            await history.run(shop.agent, "one")
+
+    shop.script([Use("pay", {"dollars": 1})], [Use("ask")])
+    async with serve() as (keys, _):
+        await keys.do(run)
+        (turn,) = await keys.do(lambda history: history.last(1))
+    assert turn.error == "The answer has failed." and "success: paid 1" in describe(turn.messages)

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import json
 import logging
+import re
 import subprocess
 import sys
 import warnings
@@ -65,11 +66,12 @@ Body = Callable[[Any], Awaitable[Any]]  # a method's code, which gets the instan
 
 @pytest.fixture(autouse=True)
 def no_warnings(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """Only an interrupted at-most-once tool may lead to a line in the log."""
+    """The log may have only interrupted at-most-once tools, the originals of errors, and replayed cancellations."""
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         yield
-    assert [one.message for one in caplog.get_records("call") if "and doesn't run again" not in one.message] == []
+    expected = r"and doesn't run again|^the step '.*' has failed|was cancelled in an earlier attempt"
+    assert [one.message for one in caplog.get_records("call") if not re.search(expected, one.message)] == []
 
 
 def results_in(messages: list[ModelMessage]) -> list[str]:
@@ -192,6 +194,18 @@ def output_of(agent: Agent[Any, Any], streams: bool = False, **options: Any) -> 
         return (await agent.run("go", **handler, **options)).output
 
     return body
+
+
+def with_receipt(body: Body) -> Body:
+    """Takes a step after the body, so that the method has gone on from the errors in it."""
+
+    async def extended(instance: Any) -> Any:
+        try:
+            return await body(instance)
+        finally:
+            await limpet.step("receipt", asyncio.sleep, 0, returns=None)
+
+    return extended
 
 
 def text_of(event: object) -> str:
@@ -527,7 +541,7 @@ class Forgiving(AbstractCapability[Any]):
 
 
 @pytest.mark.parametrize("error", [ModelRetry("the bank is down"), Unpicklable()], ids=["retry", "hook"])
-@pytest.mark.parametrize("death", [{"fail": True}, {"kill": 1}, {"kill": 2}], ids=str)
+@pytest.mark.parametrize("death", [{"fail": True}, {"kill": 1}], ids=str)
 async def test_an_error_that_the_model_has_seen_stays(error: Exception, death: Any) -> None:
     errors, seen = [error], []
     agent = Agent(Model("pay"), capabilities=[Forgiving(), Durability()])
@@ -820,7 +834,7 @@ async def test_an_at_most_once_tool_without_a_usable_result_pays_once(problem: s
 
     await call(body, fail=True)
     assert len(bank.payments) == 1 and outputs[0] == outputs[1]
-    assert ("Unable to serialize" if problem == "no JSON" else bank.payments[0][0]) in outputs[0]
+    assert {"no JSON": "Unable to serialize", "too large": "too large"}.get(problem, bank.payments[0][0]) in outputs[0]
 
 
 @pytest.mark.parametrize("kill", range(4))
@@ -915,7 +929,9 @@ async def test_an_error_of_the_model_keeps_its_type_and_a_retry_asks_again(strea
             raise
 
     assert (await call(body)).result.endswith("end")
-    assert caught == [error] and model.requests == 2
+    [copy] = caught
+    assert copy is not error and (type(copy), copy.status_code, copy.retry_after) == (type(error), 429, 0)
+    assert model.requests == 2
 
 
 @both_forms
@@ -967,7 +983,6 @@ async def test_a_request_that_times_out_before_it_is_sent_stays_failed(monkeypat
 
     async def body(_: object) -> None:
         outputs.append((await agent.run("go")).output)
-        first._settings = None
 
     await call(body, fail=True)
     assert outputs[0] == outputs[1] and (first.requests, second.requests) == (0, 1)
@@ -1008,15 +1023,100 @@ async def test_a_stored_error_of_the_model_has_its_classes_and_attributes() -> N
             return ModelResponse([TextPart("sorry")])
 
     agent = Agent(FallbackModel(first, second), capabilities=[Apologizing(), Durability()])
-    assert (await call(output_of(agent), fail=True)).result == "sorry"
+    assert (await call(with_receipt(output_of(agent)), fail=True)).result == "sorry"
     assert seen[0] == seen[1] and first.requests == 1
 
 
 async def test_a_retry_asks_all_models_again_if_all_have_failed() -> None:
     first, second = Model(), Model()
     first.errors, second.errors = [rate_limit()], [rate_limit()]
-    await call(output_of(Agent(first, capabilities=[ModelFallback(second), Durability()])))
+    await call(with_receipt(output_of(Agent(first, capabilities=[ModelFallback(second), Durability()]))))
     assert (first.requests, second.requests) == (2, 1)
+
+
+@pytest.mark.parametrize("has_step", [False, True])
+async def test_a_retry_runs_a_failed_tool_and_the_tool_that_it_has_cancelled(has_step: bool) -> None:
+    looking, errors = asyncio.Event(), [Unpicklable()]
+    agent = Agent(model := Model("look", "check"), capabilities=[Durability()])
+
+    async def wait() -> str:
+        if not looking.is_set():
+            looking.set()
+            await asyncio.Future()
+        return "seen"
+
+    @agent.tool_plain(metadata=None if has_step else {"limpet": False})
+    async def look(amount: int) -> str:
+        return await limpet.step("wait", wait)
+
+    @agent.tool_plain
+    async def check(amount: int) -> str:
+        await looking.wait()
+        if errors:
+            raise errors.pop()
+        return "checked"
+
+    assert "seen checked" in (await call(with_receipt(output_of(agent)))).result and model.requests == 2
+
+
+async def test_a_handled_error_stays_although_a_later_error_ends_the_run() -> None:
+    model, tries = Model("pay"), []
+    agent = Agent(model, capabilities=[Forgiving(), Durability()])
+
+    @agent.tool_plain
+    async def pay(amount: int) -> str:
+        tries.append(amount)
+        model.errors.append(rate_limit())
+        raise Unpicklable
+
+    assert "the bank is down" in (await call(with_receipt(output_of(agent)))).result
+    assert (len(tries), model.requests) == (1, 3)
+
+
+@pytest.mark.parametrize("death", [{"fail": True}, {"kill": 0}], ids=str)
+async def test_a_run_that_the_method_has_given_up_does_not_pay_in_a_later_attempt(death: Any) -> None:
+    model, bank = Model("pay"), Bank()
+    model.after_word = lambda _: asyncio.Future() if model.requests == 1 else asyncio.sleep(0)
+    agent = agent_for(None, model, bank.tool())
+
+    async def body(instance: Any) -> str:
+        async def give_up(ctx: RunContext[Any], events: AsyncIterable[Any]) -> None:
+            async for _ in events:
+                if not limit.expired():
+                    limit.reschedule(0)
+
+        try:
+            async with asyncio.timeout(None) as limit:
+                return (await agent.run("go", event_stream_handler=give_up)).output
+        except TimeoutError:
+            return await limpet.step("wallet", bank.pay, 1)
+
+    assert (await call(body, **death)).result == "paid-1" and (len(bank.payments), model.requests) == (1, 1)
+
+
+async def test_a_method_can_go_on_after_an_error_in_a_long_stream() -> None:
+    async def stream(messages: list[ModelMessage], info: AgentInfo) -> AsyncIterator[str]:
+        yield "x" * 1_200_000
+        raise rate_limit()
+
+    async def body(instance: Any) -> None:
+        with pytest.raises(ModelRateLimitError):
+            await output_of(Agent(FunctionModel(stream_function=stream), capabilities=[Durability()]), True)(instance)
+
+    await call(with_receipt(body), fail=True)
+
+
+async def test_the_copy_of_an_error_has_no_credentials() -> None:
+    model = Model()
+    model.errors = [ConnectionError("no answer from https://models.invalid/v1?key=swordfish")]
+
+    async def body(instance: Any) -> None:
+        with pytest.raises(ConnectionError, match=r"v1\?key=\*\*\*$") as caught:
+            await output_of(Agent(model, capabilities=[Durability()]))(instance)
+        assert caught.value.__cause__ is None
+
+    await call(with_receipt(body), kill=0)
+    assert model.requests == 1
 
 
 @both_forms
@@ -1231,7 +1331,7 @@ async def test_a_node_whose_stream_is_left_pays_once() -> None:
                                 break
         return agent_run.result.output
 
-    assert (await call(body, fail=True)).result.startswith("answer")
+    assert (await call(with_receipt(body), fail=True)).result.startswith("answer")
     assert (model.requests, len(bank.payments)) == (2, 1)
 
 

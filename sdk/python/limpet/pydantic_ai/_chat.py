@@ -10,7 +10,7 @@ from typing import Any, ClassVar, TypeVar
 
 from pydantic_ai import AgentRunResultEvent, DeferredToolRequests, DeferredToolResults, ToolDenied
 from pydantic_ai.agent import AbstractAgent
-from pydantic_ai.exceptions import RunCancelled, RunTimedOut, ToolFailed
+from pydantic_ai.exceptions import ToolFailed
 from pydantic_ai.messages import AgentStreamEvent, FunctionToolCallEvent, FunctionToolResultEvent, ToolReturn
 from pydantic_ai.ui import NativeEvent
 
@@ -19,19 +19,18 @@ from limpet._declare import method
 from limpet._errors import AppError
 from limpet._stored import Stored
 from limpet.pydantic_ai._chat_request import ChatRequest, Id, MessagesRequest, parse_request
-from limpet.pydantic_ai._history import History, TurnRun, refuse_results
+from limpet.pydantic_ai._history import History
 from limpet.pydantic_ai._json import Json, for_page
-from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, approval_id, question_of, show_turn
+from limpet.pydantic_ai._page import Answer, AnswerWriter, answer_of, question_of, show_turn
 from limpet.pydantic_ai._run import RunControl
-from limpet.pydantic_ai._turn import UNKNOWN, Turn, find_last_results
+from limpet.pydantic_ai._turn import UNKNOWN, Turn, approval_id, find_last_results
+from limpet.pydantic_ai._turn_run import TurnRun, describe_failure, refuse_results
 
 S = TypeVar("S")
 
 _PAGE_TURNS = 50
 _PAGE_BYTES = 1 << 20
-_TURNS_PER_READ = 10  # a turn can have 3 MiB
 _REMEMBERED_STOPS = 100
-_ERROR_TEXT = "The answer has failed."
 
 
 class Chat(Stored[S]):
@@ -49,7 +48,8 @@ class Chat(Stored[S]):
     async def chat(self, request: Any) -> dict[str, str | None]:
         """Answers a message, or continues the last turn with approvals and tool outputs. It streams the answer.
 
-        The call completes even if the model or a tool fails, because a failed call would forget a payment.
+        The call completes even if the model or a tool fails, so that the turn keeps its payments. The result and the
+        turn then have the member "error".
         """
         return await self.history._in_call(lambda: self._chat(parse_request(request)))
 
@@ -58,12 +58,12 @@ class Chat(Stored[S]):
         """Returns up to 50 turns before the position `before`, or else the latest turns, the oldest first."""
         turns: list[Json] = []
         size = 0
-        async for position, turn in self._turns_backwards(request.before if request else None):
-            shown = show_turn(turn, is_last=position == len(self.history) - 1)
+        async for position, turn, is_last in self.history._read_backwards(request.before if request else None):
+            shown = show_turn(turn, is_last=is_last)
             size += len(json.dumps(shown))
             if turns and size > _PAGE_BYTES:
                 break
-            turns.append({"position": position, "call": turn.call, "messages": shown})
+            turns.append({"position": position, "call": turn.call, "messages": shown, **_error_of(turn)})
             if len(turns) == _PAGE_TURNS:
                 break
         return {"turns": turns[::-1], "cursor": self.cursor}
@@ -80,22 +80,46 @@ class Chat(Stored[S]):
     async def _chat(self, request: ChatRequest) -> dict[str, str | None]:
         if not hasattr(self, "agent"):
             raise TypeError(f"{type(self).__name__} has no agent: write agent = Agent(...) in the class's body")
+        await self.history._open()
+        if request.message and (own := await self._find_own_turn()):
+            return await self._repeat_turn(*own)
         run, answer = await (self._begin_turn(request) if request.message else self._continue_turn(request))
-        question = question_of(run.turn)
-        shown = [message for message in (question, answer.message) if message["parts"]]
-        await self.stream({"type": "turn", "position": run.position, "messages": for_page(shown)})
+        await self._stream_turn(run.position, [question_of(run.turn), answer.message])
 
         writer = AnswerWriter(answer, self.run_id, self.stream)
-        if error := await self._stream_answer(run, answer, writer):
+        error = await self._stream_answer(run, answer, writer)
+        run.turn.error = describe_failure(error) if error else None
+        loss = await run.store()
+        if error := error or loss:
             _log.error(
                 f"the answer of {type(self).__name__} {self.key!r} has failed in the call {self.run_id}, and its turn "
                 f"is stored as far as it got:\n{''.join(traceback.format_exception(error)).rstrip()}"
             )
-        await run.store()
-        text = str(error) if isinstance(error, AppError) else _ERROR_TEXT
-        await self.stream({"type": "error", "errorText": text} if error else writer.finish_chunk)
         self.publish({"type": "turn", "position": run.position})
-        return {"last": await self._find_last_id()}
+        return await self._finish(run.turn, writer.finish_chunk)
+
+    async def _find_own_turn(self) -> tuple[int, Turn] | None:
+        """Returns the turn that a later call has stored for this call, which an operator has now retried."""
+        if self._limpet_task.has_steps:
+            async for position, turn, _ in self.history._read_backwards(first_read=1):
+                if turn.call == self.run_id:
+                    return position, turn
+                if len(self.history) - position >= self.history._recent:
+                    break
+        return None
+
+    async def _repeat_turn(self, position: int, turn: Turn) -> dict[str, str | None]:
+        await self._stream_turn(position, show_turn(turn, is_last=position == len(self.history) - 1))
+        await self.stream({"type": "start", "messageId": turn.answer_id})
+        return await self._finish(turn, {"type": "finish"})
+
+    async def _stream_turn(self, position: int, messages: list[Json]) -> None:
+        shown = [message for message in messages if message["parts"]]
+        await self.stream({"type": "turn", "position": position, "messages": for_page(shown)})
+
+    async def _finish(self, turn: Turn, finish_chunk: Json) -> dict[str, str | None]:
+        await self.stream({"type": "error", "errorText": turn.error} if turn.error else finish_chunk)
+        return {"last": await self._find_last_id(), **_error_of(turn)}
 
     async def _begin_turn(self, request: ChatRequest) -> tuple[TurnRun, Answer]:
         assert request.message
@@ -104,12 +128,13 @@ class Chat(Stored[S]):
         run = await TurnRun.prepare(self.history, self.agent, request.message.to_prompt(), dict(self.run_options))
         run.turn.question_id = request.message.id
         run.turn.question = request.message.model_dump(by_alias=True, exclude_none=True)
+        run.notes_new_turn = True
         return run, Answer({"id": run.turn.answer_id, "role": "assistant", "parts": []})
 
     async def _cut(self, message_id: str, last: str | None) -> None:
         """Removes the turn that has begun with a message, and all later turns."""
         begun: set[str] = set()
-        async for position, turn in self._turns_backwards():
+        async for position, turn, _ in self.history._read_backwards():
             begun.update(_describe_begun_tools(turn))
             if turn.question_id != message_id:
                 continue
@@ -133,7 +158,7 @@ class Chat(Stored[S]):
         run = await TurnRun.prepare(self.history, self.agent, None, options)
         answer = Answer(answer_of(last[0]))
         decisions = {approval.id: approval.model_dump(exclude_none=True) for approval in request.approvals}
-        for call_id in results.approvals:
+        for call_id in run.results.approvals:
             if part := answer.find_tool(call_id):
                 part |= {"state": "approval-responded", "approval": decisions[approval_id(last[0].call, call_id)]}
         for output in request.outputs:
@@ -191,23 +216,13 @@ class Chat(Stored[S]):
         finally:
             writing.cancel()
         await writer.close(is_waiting=run.turn.waiting_json is not None)
-        return None if isinstance(error, RunCancelled) and not isinstance(error, RunTimedOut) else error
+        return error if error and describe_failure(error) else None
 
     async def _find_last_id(self) -> str | None:
-        async for _, turn in self._turns_backwards(first_read=1):
+        async for _, turn, _ in self.history._read_backwards(first_read=1):
             if shown := show_turn(turn, is_last=True):
                 return str(shown[-1]["id"])
         return None
-
-    async def _turns_backwards(
-        self, before: int | None = None, *, first_read: int = _TURNS_PER_READ
-    ) -> AsyncIterator[tuple[int, Turn]]:
-        end, count = len(self.history) if before is None else min(before, len(self.history)), first_read
-        while end > 0:
-            start = max(0, end - count)
-            for item in reversed(list(enumerate(await self.history.read(start, end - start), start))):
-                yield item
-            end, count = start, _TURNS_PER_READ
 
 
 class _Stops:
@@ -230,6 +245,10 @@ class _Stops:
         return self._latest_control
 
 
+def _error_of(turn: Turn) -> dict[str, str]:
+    return {"error": turn.error} if turn.error else {}
+
+
 def _describe_begun_tools(turn: Turn) -> list[str]:
     """Describes a turn's at-most-once tools for the page, without the names of private tools and sub-agents' tools."""
     shown = {part["type"] for part in answer_of(turn)["parts"]} if turn.at_most_once_tools else set()
@@ -239,7 +258,8 @@ def _describe_begun_tools(turn: Turn) -> list[str]:
 def _match_results(request: ChatRequest, turn: Turn | None) -> DeferredToolResults:
     """Returns the request's results, or raises `not_waiting` unless they answer each waiting call exactly once."""
     waiting = turn.waiting if turn else DeferredToolRequests()
-    call_ids = {approval_id(turn.call, call.tool_call_id): call.tool_call_id for call in waiting.approvals if turn}
+    pairs = zip(turn.waiting_for_model.approvals if turn else [], waiting.approvals, strict=True)
+    call_ids = {approval_id(turn.call, own.tool_call_id): call.tool_call_id for own, call in pairs if turn}
     for kind, given, expected in (
         ("approvals", [approval.id for approval in request.approvals], list(call_ids)),
         ("outputs", [output.tool_call_id for output in request.outputs], [call.tool_call_id for call in waiting.calls]),

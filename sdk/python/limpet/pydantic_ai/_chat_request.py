@@ -11,9 +11,8 @@ from pydantic.alias_generators import to_camel
 from pydantic_ai.messages import BinaryContent, UserContent
 
 from limpet._errors import AppError
+from limpet.pydantic_ai._turn_run import MAX_MESSAGE_BYTES, check_size
 
-# A turn has 3 MiB. A larger message is refused before the agent runs, because the answer needs room too.
-MAX_REQUEST_BYTES = 2 << 20
 _MAX_DEPTH = 32  # much deeper JSON could not be stored
 
 Id = Annotated[str, Field(min_length=1, max_length=256)]
@@ -94,13 +93,12 @@ class MessagesRequest(BaseModel):
 
 
 def parse_request(value: Any) -> ChatRequest:
-    """Returns the checked request, or raises an `AppError` with the code "bad_message"."""
+    """Returns the checked request, or raises an `AppError` with the code "bad_message" or "too_large"."""
     try:
         text = json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise _refuse(f"the request must be plain JSON: {error}") from None
-    if len(text) > MAX_REQUEST_BYTES:
-        raise _refuse(f"the request has {len(text)} bytes, but the limit is {MAX_REQUEST_BYTES}: send smaller files")
+    check_size(len(text), MAX_MESSAGE_BYTES)
     if _is_deeper_than(value, _MAX_DEPTH):
         raise _refuse(f"the request has more than {_MAX_DEPTH} levels: send flatter metadata and outputs")
     try:

@@ -125,9 +125,12 @@ class Durability(BaseDurabilityCapability[Any]):
         try:
             with run, replay_scope():
                 result = await super().wrap_run(ctx, handler=handler)
-                await run.settle(run.failed_requests)
-                await run.settle(run.failed_operations)
-                return result
+            if run.control.failure:
+                raise run.control.failure
+            return result
+        except Exception:
+            await run.forget_unhandled_errors()
+            raise
         finally:
             _current_run.reset(token)
 
@@ -162,6 +165,7 @@ class Durability(BaseDurabilityCapability[Any]):
         except Exception:
             # An error that ends the run would keep the result of a parallel payment out of the messages.
             await run.wait_for_protected()
+            run.errors_at_failed_tool = run.list_errors()
             raise
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
@@ -176,6 +180,10 @@ class Durability(BaseDurabilityCapability[Any]):
     async def wrap_model_request(
         self, ctx: RunContext[Any], *, request_context: ModelRequestContext, handler: Any
     ) -> ModelResponse:
+        if self._run:
+            self._run.errors_at_failed_tool = None
+            if self._run.control.failure:
+                raise self._run.control.failure
         response: ModelResponse = await handler(await self.prepare_model_request(ctx, request_context))
         return response
 

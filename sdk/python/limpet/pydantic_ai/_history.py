@@ -1,21 +1,12 @@
 """`History`, which stores an agent's messages in a list with one item for each turn."""
 
-import dataclasses
-import itertools
+import asyncio
 import uuid
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, Self, TypeVar
 
-from pydantic_ai import (
-    AgentRunResult,
-    DeferredToolRequests,
-    DeferredToolResults,
-    RunContext,
-    ToolDenied,
-    capture_run_messages,
-)
+from pydantic_ai import AgentRunResult, DeferredToolRequests
 from pydantic_ai.agent import AbstractAgent
-from pydantic_ai.exceptions import ToolFailed, UserError
 from pydantic_ai.messages import (
     AgentStreamEvent,
     ModelMessage,
@@ -23,29 +14,28 @@ from pydantic_ai.messages import (
     ModelResponse,
     PartDeltaEvent,
     PartStartEvent,
-    SystemPromptPart,
     TextPart,
     TextPartDelta,
-    ToolCallPart,
-    ToolReturn,
     ToolReturnPart,
-    UserContent,
-    UserPromptPart,
 )
 from pydantic_ai.result import StreamedRunResult
 
-from limpet._base import _options
-from limpet._errors import AppError, StateError
+from limpet._base import _log, _options
+from limpet._errors import StateError
 from limpet._instances._current_call import CurrentCall, current_call
 from limpet._stored import Stored, state_in_method
 from limpet._stored_list import StoredList
-from limpet._task import current_scope
-from limpet.pydantic_ai._durability import Durability, StopOn
+from limpet._task import StepScope, current_scope
+from limpet.pydantic_ai._folding import fold
+from limpet.pydantic_ai._messages import find_new_messages, system_parts, with_system_parts
+from limpet.pydantic_ai._note import NotedTurn, NoteWriter, find_foreign, read_note, writer_of
 from limpet.pydantic_ai._run import RunControl, find_begun_tools
-from limpet.pydantic_ai._turn import UNKNOWN, Turn, close_open_calls, decline, find_open_calls, interrupt
+from limpet.pydantic_ai._turn import Turn, close_open_calls, decline, find_open_calls, interrupt
+from limpet.pydantic_ai._turn_run import Prompt, TurnRun
 
 T = TypeVar("T")
-Prompt = str | Sequence[UserContent] | None
+
+_TURNS_PER_READ = 10  # a turn can have 3 MiB
 
 
 class History(StoredList[Turn]):
@@ -69,6 +59,8 @@ class History(StoredList[Turn]):
         `options` go to `agent.run`. With `deferred_tool_results`, the run continues the last turn, or raises the
         `AppError` "not_waiting" unless they answer exactly the waiting tool calls. Any other run declines these calls.
         If the run fails, the turn is stored as far as it got, so a method that catches the error keeps a payment.
+        An approval counts once, even if its call fails or is cancelled. A prompt or an answer that doesn't fit into
+        the turn raises the `AppError` "too_large".
         """
         return await self._in_call(lambda: self._run(agent, prompt, options))
 
@@ -87,11 +79,14 @@ class History(StoredList[Turn]):
         run.turn.answer = None  # a continued turn can have the page's copy of its answer, which this run outdates
         try:
             result = await run.execute(RunControl(), stream_text)
-        except Exception:
+        except (Exception, asyncio.CancelledError):  # the method may go on after its own timeout
             if run.has_begun and not run.is_attempt_over:
                 await run.store()
             raise
-        await run.store()
+        if loss := await run.store():
+            raise loss
+        if isinstance(result.output, DeferredToolRequests):
+            result.output = run.turn.lengthen_ids(result.output)
         return result
 
     async def messages(self) -> list[ModelMessage]:
@@ -99,13 +94,14 @@ class History(StoredList[Turn]):
         return await self._in_call(self._load_messages)
 
     async def _load_messages(self) -> list[ModelMessage]:
-        has_older_turns = len(self) > self._recent
+        start, folded = await self._read_folded()
+        first = max(0, start + len(folded) - self._recent)
         messages: list[ModelMessage] = []
-        for turn in await self.last(self._recent):
+        for turn in (await self.read(first, max(0, start - first)) + folded)[-self._recent :]:
             messages += close_open_calls(messages, decline) + turn.messages_for_model()
-        if has_older_turns and not _system_parts(messages[:1]):
-            (first,) = await self.read(0, 1)
-            messages = _with_system_parts(messages, _system_parts(first.messages[:1]))
+        if first > 0 and start > 0 and not system_parts(messages[:1]):
+            (oldest,) = await self.read(0, 1)
+            messages = with_system_parts(messages, system_parts(oldest.messages[:1]))
         return messages
 
     async def add(self, source: AgentRunResult[Any] | StreamedRunResult[Any, Any] | Sequence[ModelMessage], /) -> None:
@@ -118,13 +114,15 @@ class History(StoredList[Turn]):
 
     async def _add(self, source: object) -> None:
         state_in_method(self._bound_instance(), f"add to the list {self._name!r}")
+        await self._open()
         output = None
         if isinstance(source, AgentRunResult):
-            groups, output = [source.new_messages()], source.output
+            groups, output = [find_new_messages(source)], source.output
         elif isinstance(source, StreamedRunResult):
             if not source.is_complete:
                 raise ValueError("the streamed run hasn't ended: await its get_output() before you add it")
-            groups, output = [source.new_messages()], await source.get_output()
+            output = await source.get_output()
+            groups = [source.new_messages() if source.cancelled else find_new_messages(source.result)]
         elif isinstance(source, list | tuple) and all(
             isinstance(item, ModelRequest | ModelResponse) for item in source
         ):
@@ -135,7 +133,7 @@ class History(StoredList[Turn]):
                 "or a list of messages such as [ModelResponse([TextPart(text)])]"
             )
 
-        position, turns = len(self), list[Turn]()
+        position, turns, losses = len(self), list[Turn](), list[str]()
         for messages in filter(None, groups):
             last = [] if turns else await self.last(1)
             if last and _answers_open_calls(messages[0], last[0]):
@@ -146,26 +144,81 @@ class History(StoredList[Turn]):
             turn.at_most_once_tools = sorted({*turn.at_most_once_tools, *_find_at_most_once_tools(messages)})
             if messages[-1].state == "interrupted":  # nobody may approve the tool calls of a stopped answer
                 messages = messages + close_open_calls(turn.messages + messages, interrupt)
-            turn.add_messages(messages)
-            turn.set_output(output)
+            losses += turn.add_messages(messages) + turn.set_output(output)
             turns.append(turn)
-        if len(turns) == 1:
-            await self._store(position, len(self), turns[0])
-        else:
+        if len(turns) != 1:
             await self._replace(position, len(self), turns)
+        elif problem := await self._store(position, len(self), turns[0]):
+            losses.append(f"it is shortened, because {problem}")
+        if losses:
+            _log.warning(f"the turn of the call {current_call().id} can't be stored exactly: {losses[0]}")
+
+    async def _open(self) -> NoteWriter:
+        """Folds the note of earlier calls into the key's histories, so that this call's commit replaces the note."""
+        instance, scope = self._bound_instance(), current_scope()
+        assert scope
+        note = writer_of(scope)
+        async with note.opening:
+            if not note.ends and note.turns:
+                for name in {turn.history for turn in note.foreign}:
+                    if isinstance(history := getattr(instance, name, None), History):
+                        start, turns = await history._fold(note.foreign)
+                        for position, turn in enumerate(turns, start):
+                            await history._store(position, len(history), turn)
+                await note.write()
+            if self._name not in note.ends:
+                note.ends[self._name] = len(self), next((turn.answer_id for turn in await self.last(1)), None)
+        return note
+
+    async def _fold(self, noted: list[NotedTurn]) -> tuple[int, list[Turn]]:
+        own = [turn for turn in noted if turn.history == self._name]
+        return fold(own, len(self), next(iter(await self.last(1)), None)) if own else (len(self), [])
+
+    async def _read_folded(self) -> tuple[int, list[Turn]]:
+        """Returns the turns that the note adds or changes, and their position. A method stores them instead."""
+        scope = self._check_scope(current_scope())
+        if scope.state and not scope.is_hook and not isinstance(scope, StepScope):
+            await self._open()
+            return len(self), []
+        context = self._bound_instance()._limpet_state.method_context
+        running = context.copy().run(current_scope) if context else None
+        running_id = running.task.call_id if running and running.is_open and running.task else None
+        return await self._fold(find_foreign(read_note(scope.task), running_id) if scope.task else [])
+
+    async def _read_backwards(
+        self, before: int | None = None, *, first_read: int = _TURNS_PER_READ
+    ) -> AsyncIterator[tuple[int, Turn, bool]]:
+        """Yields each turn before a position, with its position and whether it is the last turn."""
+        stored, folded = await self._read_folded()
+        length = stored + len(folded)
+        end, count = length if before is None else min(before, length), first_read
+        while end > 0:
+            start = stored if end > stored else max(0, end - count)
+            turns = folded[: end - stored] if end > stored else await self.read(start, end - start)
+            for position, turn in reversed(list(enumerate(turns, start))):
+                yield position, turn, position == length - 1
+            end, count = start, _TURNS_PER_READ
 
     def _new_turn(self, position: int) -> Turn:
         call = current_call().id
         question_id, answer_id = (str(uuid.uuid5(uuid.NAMESPACE_OID, f"{call} {position} {n}")) for n in range(2))
         return Turn(call=self._bound_instance().run_id, question_id=question_id, answer_id=answer_id)
 
-    async def _store(self, start: int, end: int, turn: Turn) -> None:
-        """Like `_replace`, but shortens a turn that can't be stored, because a failed call would forget a payment."""
-        for form in itertools.chain([turn], turn.smaller_forms()):
-            try:
-                return await self._replace(start, end, [form])
-            except StateError as error:
-                problem = error
+    async def _store(self, start: int, end: int, turn: Turn) -> StateError | None:
+        """Like `_replace`, but shortens a turn that can't be stored, and then returns the reason.
+
+        An error would fail the call, which would forget the turn's payments.
+        """
+        problem = None
+        for is_complete, forms in ((True, turn.complete_forms()), (False, turn.shortened_forms())):
+            for form in forms:
+                try:
+                    await self._replace(start, end, [form])
+                except StateError as error:
+                    problem = error
+                else:
+                    return None if is_complete else problem
+        assert problem
         raise problem
 
     async def _replace(self, start: int, end: int, turns: list[Turn]) -> None:
@@ -189,186 +242,6 @@ class History(StoredList[Turn]):
         if context is None or (scope and scope.is_open_in(instance)):
             return await work()
         return await (self._call or context.copy().run(current_call)).run(work)
-
-
-class TurnRun:
-    """One run of an agent, which begins a turn or continues the last turn."""
-
-    def __init__(
-        self,
-        history: History,
-        agent: AbstractAgent[Any, Any],
-        prompt: Prompt,
-        options: dict[str, Any],
-        continued: Turn | None,
-    ) -> None:
-        self._history, self._agent, self._prompt, self._options = history, agent, prompt, options
-        self._is_continued = continued is not None
-        self._task = history._bound_instance()._limpet_task
-        self.position = len(history) - self._is_continued
-        self.turn = continued or history._new_turn(self.position)
-        self.turn.call = self._task.run_id
-        self.has_begun = False  # stays false if the library refuses the run's arguments
-
-    @classmethod
-    async def prepare(
-        cls, history: History, agent: AbstractAgent[Any, Any], prompt: Prompt, options: dict[str, Any]
-    ) -> "TurnRun":
-        state_in_method(history._bound_instance(), f"run an agent with the history {history._name!r}")
-        if not isinstance(agent, AbstractAgent):
-            raise TypeError(f"the agent is {agent!r:.100}: must be an Agent of Pydantic AI")
-        if Durability.from_agent(agent) is None:
-            raise TypeError(
-                "the agent takes no steps, so a later attempt would repeat its tools: "
-                "create it with capabilities=[limpet.pydantic_ai.Durability()]"
-            )
-        for name in ("message_history", "conversation"):
-            if name in options:
-                raise TypeError(f"{name} can't be an option, because the history provides the messages: remove it")
-        if (results := options.get("deferred_tool_results")) is None:
-            return cls(history, agent, prompt, options, None)
-        last = await history.last(1)
-        waiting = [call.tool_call_id for turn in last for call in find_open_calls(turn.messages)]
-        given = [*results.approvals, *results.calls]
-        if not waiting or sorted(given) != sorted(waiting):
-            raise refuse_results("results", given, waiting)
-        return cls(history, agent, prompt, options, last[0])
-
-    @property
-    def is_attempt_over(self) -> bool:
-        return self._task.is_cancelled
-
-    async def execute(
-        self, control: RunControl, on_event: Callable[[AgentStreamEvent], Awaitable[None]], *, can_wait: bool = False
-    ) -> AgentRunResult[Any]:
-        """Runs the agent, and adds its messages to `turn`, also if it raises an error.
-
-        With `can_wait`, the run can end with `DeferredToolRequests`, even if the agent's output types lack it.
-        """
-        options = dict(self._options)
-        options["capabilities"] = [control, *(options.get("capabilities") or ())]
-        if (token := options.pop("cancellation_token", None)) is not None:
-            options["capabilities"].append(StopOn(token))
-        own_handler = options.get("event_stream_handler") or self._agent.event_stream_handler
-
-        async def handle_events(context: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
-            async def observe() -> AsyncIterator[AgentStreamEvent]:
-                async for event in events:
-                    self.has_begun = True
-                    await on_event(event)
-                    yield event
-
-            observed = observe()
-            if own_handler:
-                await own_handler(context, observed)
-            async for _ in observed:
-                pass
-
-        earlier: list[ModelMessage] = []
-        captured: list[ModelMessage] = []
-        try:
-            earlier = await self._load_earlier_messages()
-            options.update(message_history=earlier, event_stream_handler=handle_events)
-            with capture_run_messages() as captured:
-                result = await self._run_agent(options, control, can_wait)
-        except Exception:
-            self._keep_unfinished(earlier, captured, control.begun)
-            raise
-        else:
-            self.turn.add_messages(result.new_messages())
-            self.turn.set_output(result.output)
-            return result
-        finally:
-            self.turn.at_most_once_tools = sorted({*self.turn.at_most_once_tools, *control.begun})
-
-    async def _run_agent(self, options: dict[str, Any], control: RunControl, can_wait: bool) -> AgentRunResult[Any]:
-        if can_wait:
-            extended = dict(options)
-            extended["output_type"] = [options.get("output_type") or self._agent.output_type, DeferredToolRequests]
-            try:
-                return await self._agent.run(self._prompt, **extended)
-            except UserError:
-                # An agent with output validators refuses another output type, and no public member reveals them.
-                # Nothing has run yet, and the library repeats any other refusal of the arguments.
-                if control.is_accepted:
-                    raise
-        return await self._agent.run(self._prompt, **options)
-
-    async def _load_earlier_messages(self) -> list[ModelMessage]:
-        messages = await self._history._load_messages()
-        if not self._is_continued:
-            messages += close_open_calls(messages, decline)
-        # The library adds the system prompt only to an empty history. A first turn can lack it, such as a greeting.
-        if messages and not _system_parts(messages[:1]):
-            known = {name: self._options[name] for name in ("deps", "model") if name in self._options}
-            parts = await self._agent.system_prompt_parts(message_history=messages, prompt=self._prompt, **known)
-            messages = _with_system_parts(messages, parts)
-        return messages
-
-    def _keep_unfinished(self, earlier: list[ModelMessage], captured: list[ModelMessage], begun: list[str]) -> None:
-        # The library merges adjacent requests of the history, so counting them can't locate the new messages.
-        known = {None, *(message.run_id for message in earlier)}
-        start = next((index for index, message in enumerate(captured) if message.run_id not in known), len(captured))
-        messages = [message for message in captured[start:] if message.parts]
-        self.has_begun |= bool(messages)
-        if not messages and self._prompt is not None and not self._is_continued:
-            messages = [ModelRequest([UserPromptPart(self._prompt)])]
-        responses = [message for message in messages if isinstance(message, ModelResponse)]
-        if responses and responses[-1].state != "complete":  # the tools of a broken answer never begin
-            begun = []
-
-        def result_of(call: ToolCallPart) -> ToolReturnPart:
-            if not responses and (given := self._find_given_result(call)):
-                return given
-            result = interrupt(call)
-            return dataclasses.replace(result, content=UNKNOWN) if call.tool_name in begun else result
-
-        self.turn.add_messages(messages + close_open_calls(self.turn.messages + messages, result_of))
-        self.turn.set_output(None)
-        self.turn.is_unanswered = True
-
-    def _find_given_result(self, call: ToolCallPart) -> ToolReturnPart | None:
-        """Returns the call's denial or result from `deferred_tool_results`, which the failed run hasn't used."""
-        given: DeferredToolResults = self._options.get("deferred_tool_results") or DeferredToolResults()
-        name, call_id = call.tool_name, call.tool_call_id
-        if (approval := given.approvals.get(call_id)) is False or isinstance(approval, ToolDenied):
-            return ToolReturnPart(name, (approval or ToolDenied()).message, call_id, outcome="denied")
-        match given.calls.get(call_id):
-            case ToolReturn(return_value=value):
-                return ToolReturnPart(name, value, call_id)
-            case ToolFailed(message=message):
-                return ToolReturnPart(name, message, call_id, outcome="failed")
-        return None
-
-    async def store(self) -> None:
-        """Stores the turn. A tool may have changed the list meanwhile."""
-        history = self._history
-        if self._is_continued and self.position < len(history):
-            await history._store(self.position, self.position + 1, self.turn)
-        elif self.turn.messages_json:
-            self.position = len(history)
-            await history._store(self.position, self.position, self.turn)
-
-
-def refuse_results(kind: str, given: list[str], waiting: list[str]) -> AppError:
-    return AppError(
-        "not_waiting",
-        f"got {kind} for the tool calls {given!r:.300}, but the last turn waits for {waiting or 'none'}: "
-        "answer all waiting calls at once, and reload the history if they have been answered elsewhere",
-    )
-
-
-def _system_parts(messages: Sequence[ModelMessage]) -> list[SystemPromptPart]:
-    parts = (part for message in messages for part in message.parts)
-    return [part for part in parts if isinstance(part, SystemPromptPart) and part.scope != "request"]
-
-
-def _with_system_parts(messages: list[ModelMessage], parts: list[SystemPromptPart]) -> list[ModelMessage]:
-    if not parts:
-        return messages
-    if messages and isinstance(first := messages[0], ModelRequest):
-        return [dataclasses.replace(first, parts=[*parts, *first.parts]), *messages[1:]]
-    return [ModelRequest(parts), *messages]
 
 
 def _split_into_turns(messages: Sequence[ModelMessage]) -> list[list[ModelMessage]]:

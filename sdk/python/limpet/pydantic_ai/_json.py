@@ -1,14 +1,22 @@
 """Adapts the JSON of models and tools to Limpet's stored values, and to the browser's client."""
 
+import json
 import math
 from collections.abc import Callable
 from typing import Any
 
 from limpet._base._values import BYTES_MEMBER
+from limpet._instances._step_value import MAX_VALUE_BYTES
 
 Json = dict[str, Any]
 
+MAX_STEP_BYTES = MAX_VALUE_BYTES - (8 << 10)  # leaves room for an error that says so
 _MAX_PAGE_INTEGER = 2**53
+
+
+def measure_json(value: Any) -> int:
+    """Returns the bytes that a value needs as an item of a JSON array."""
+    return len(json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")) + 1
 
 
 def escape(value: Any) -> Any:

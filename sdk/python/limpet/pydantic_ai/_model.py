@@ -12,7 +12,6 @@ of a request are, in this order:
 import asyncio
 import contextlib
 import dataclasses
-import json
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
 from datetime import datetime
@@ -20,7 +19,6 @@ from typing import Any, NoReturn
 
 from pydantic_ai import RunContext
 from pydantic_ai.durable_exec import JSON_CODEC, durable_unit_scope, record_durable_unit
-from pydantic_ai.exceptions import ModelRequestTimeout
 from pydantic_ai.messages import (
     BaseToolCallPart,
     ModelMessage,
@@ -39,13 +37,17 @@ from pydantic_ai.usage import RequestUsage
 
 from limpet._threads import finish
 from limpet.pydantic_ai._events import EventReader, EventWriter, dump_response, load_response
-from limpet.pydantic_ai._failures import AgentStepError, dump_error, load_error
-from limpet.pydantic_ai._json import Json, escape, unescape
+from limpet.pydantic_ai._failures import AgentStepError, dump_error, load_error, log_original
+from limpet.pydantic_ai._json import MAX_STEP_BYTES, Json, escape, measure_json, unescape
 from limpet.pydantic_ai._run import Run
+from limpet.pydantic_ai._turn import answer_too_large
 
 Emit = Callable[[Json | str], None]
 # Sends a request, passes the items of its stream to the argument, and returns the JSON of its result.
 Send = Callable[[Emit], Awaitable[Any]]
+
+# The stored errors of a call have little room for items, so an error after a long stream becomes the step's value.
+_MAX_BYTES_BEFORE_ERROR = 256 << 10
 
 # The model that answers sets these parameters, and they decide which part of a stream is the run's output.
 _OUTPUT_FIELDS = "output_mode", "allow_text_output", "allow_image_output"
@@ -168,36 +170,35 @@ def _as_stopped(response: ModelResponse) -> ModelResponse:
 
 
 class _Request:
-    """The step of one request. Leaving the `async with` block early ends the request, and stores nothing."""
+    """The step of one request. Leaving the `async with` block early cancels it."""
 
     outcome: Json  # the last item, which is set only after the step is stored
 
     def __init__(
         self, model: StepModel, subject: str | None, send: Send, write_partial: Callable[[], Json | None] = lambda: None
     ) -> None:
-        self._run, self._model_name, self._is_answer = model.run, model.model_name, subject is None
+        self._run, self._is_answer = model.run, subject is None
         self._name = self._run.name_step(subject) if subject else self._run.name_request()
         self._send, self._write_partial = send, write_partial
         self._items = self._run.call.yielding_step(self._name, self._produce, yields=Any)
-        self._read: list[Any] = []
         self._sender: asyncio.Task[Any] | None = None
-        self._original: Exception | None = None
-        self.is_stopped = self._is_left = self._is_unfinished = self._has_run = False
+        self.is_stopped = self._has_begun = self._has_run = self._has_outcome = False
         self.outcome = {}
 
     async def __aenter__(self) -> "_Request":
-        await self._run.settle(self._run.failed_operations)  # the model is about to see that a hook has handled them
+        self._run.unhandled_operations.clear()  # the model is about to see that a hook has handled their errors
+        self._run.unhandled_requests.add(self._name)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._is_left = True
-        if self._sender:
-            self._sender.cancel()
-        await self._items.aclose()
-        if (self._is_unfinished or not self._read) and not self.outcome:
-            # If the run goes on, the library's timeout or a hook has ended the request.
-            error = dump_error(ModelRequestTimeout(self._model_name, 0))
-            self._run.failed_requests[self._name] = [*self._read, {"error": error}]
+        """Cancels the step, unless the answer is complete or stopped. Then it waits until the step is stored."""
+        if self.outcome or not self._has_begun:
+            return
+        is_ending = self._has_run and (self.is_stopped or self._has_outcome)
+        with contextlib.suppress(TimeoutError, AgentStepError):
+            async with asyncio.timeout(None if is_ending else 0):
+                async for _item in self._items:
+                    pass
 
     def stop(self) -> None:
         """Ends the request, and stores the answer so far."""
@@ -210,59 +211,64 @@ class _Request:
         if self.outcome:
             return None
         outcome: Json = {}
+        self._has_begun = True
         try:
             async for stored in self._items:
                 item: Json | str = unescape(stored)
-                if isinstance(item, dict) and item.keys() & {"value", "stopped", "error"}:
-                    outcome = item
-                    continue
-                self._read.append(item)
-                if isinstance(item, str) or "run" not in item:
+                if isinstance(item, str) or not item.keys() & {"run", "value", "stopped", "error"}:
                     return item
-                self._run.check_same(item["run"])
+                if "run" in item:
+                    self._run.check_same(item["run"])
+                else:
+                    outcome = item
         except AgentStepError as failure:
-            outcome = json.loads(failure.outcome)
-            self._run.failed_requests[self._name] = [*self._read, outcome]
+            outcome = failure.read_outcome()
         self.outcome, self._run.is_replaying = outcome, not self._has_run
         record_durable_unit(executed=self._has_run)
         if "error" in outcome:
-            raise self._original or load_error(outcome["error"])
+            raise load_error(outcome["error"])
         if self._is_answer:
-            await self._run.note_answer()
+            self._run.note_answer()
         return None
 
     async def _produce(self) -> AsyncIterator[Any]:
         """Sends the request in a task of its own, so that a stop can cancel the request without the step."""
-        self._has_run = self._is_unfinished = True
+        self._has_run = True
         yield {"run": self._run.describe()}
-        if self._is_left:
-            raise asyncio.CancelledError
         queue: asyncio.Queue[Json | str | None] = asyncio.Queue()
         sender = self._sender = asyncio.create_task(self._send_in_task(queue.put_nowait))
         sender.add_done_callback(lambda _: queue.put_nowait(None))
         stop = asyncio.create_task(self._stop_when_asked())
         if self._run.is_stopped:
             self.stop()
+        size = 0
         try:
             while (item := await queue.get()) is not None:
-                yield escape(item)
+                if (size := size + measure_json(item := escape(item))) > MAX_STEP_BYTES:
+                    break
+                yield item
         finally:
             stop.cancel()
             if not sender.done():
                 sender.cancel()
                 await finish(asyncio.wait([sender]))
             error = None if sender.cancelled() else sender.exception()
+        self._has_outcome = True
+        outcome: Json = {}
         if not sender.cancelled() and not error:
             outcome = {"value": sender.result()}
         elif self.is_stopped and not self._run.is_attempt_over:
             outcome = {"stopped": self._write_partial()}
-        elif isinstance(error, Exception) and not self._is_left:
-            self._original, stored = error, dump_error(error)
-            raise AgentStepError(stored["reason"], {"error": stored}) from error
-        else:
+        elif isinstance(error, Exception):
+            outcome = {"error": dump_error(error)}
+            if size <= _MAX_BYTES_BEFORE_ERROR:
+                raise AgentStepError(outcome["error"]["reason"], outcome) from error
+            log_original(self._name, error)
+        elif size <= MAX_STEP_BYTES:
             raise asyncio.CancelledError
-        self._is_unfinished = False
-        yield escape(outcome)
+        if size + measure_json(outcome := escape(outcome)) > MAX_STEP_BYTES:
+            outcome = {"error": dump_error(answer_too_large())}
+        yield outcome
 
     async def _send_in_task(self, emit: Emit) -> Any:
         _sending.set(self._run)

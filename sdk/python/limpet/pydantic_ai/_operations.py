@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import copy
 import dataclasses
-import json
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Literal
 
@@ -27,12 +26,13 @@ from pydantic_ai.exceptions import UserError
 from pydantic_ai.toolsets import ToolsetTool
 from pydantic_ai.usage import RunUsage
 
-from limpet._errors import STATE_LIMIT, StateError, StepInterrupted
+from limpet._errors import STATE_LIMIT, Refusal, StateError, StepInterrupted
 from limpet._instances._step_api import step_id
 from limpet._task import current_scope
-from limpet.pydantic_ai._failures import AgentStepError, dump_error, load_error
-from limpet.pydantic_ai._json import Json, escape, unescape
+from limpet.pydantic_ai._failures import AgentStepError, dump_error, load_error, log_original
+from limpet.pydantic_ai._json import MAX_STEP_BYTES, Json, escape, measure_json, unescape
 from limpet.pydantic_ai._run import Run
+from limpet.pydantic_ai._turn import RESULT_TOO_LARGE, answer_too_large
 
 Options = Mapping[str, bool]
 Operation = DurableOperation[Any, Any, Any]
@@ -95,16 +95,16 @@ class _BoundOperation:
         is_tool = isinstance(operation.operation_id, ToolsetCallToolId)
         is_once = is_tool and isinstance(config, Mapping) and bool(config.get("at_most_once"))
         name = run.name_step(self._describe(params, ctx))
-        original: Exception | None = None
         own_id = ""  # stays empty if an earlier attempt has run the step
 
         async def execute() -> Any:
-            nonlocal original, own_id
+            nonlocal own_id
             own_id, own_params, scope = step_id(), params, current_scope()
             assert scope
             if is_once and (refusal := await self._check_arguments(params)):
                 return escape({"value": operation.result_codec.dump(refusal), "is_refused": True})
             outcome: Json = {}
+            original: Exception | None = None
             if is_tool:  # with a copy, the usage of a sub-agent can be told from the usage of parallel tools
                 before, usage = copy.copy(ctx.usage), copy.copy(ctx.usage)
                 own_params = dataclasses.replace(params, ctx=dataclasses.replace(ctx, usage=usage))
@@ -113,17 +113,22 @@ class _BoundOperation:
                     outcome["value"] = operation.result_codec.dump(await operation.handler(own_params))
             except Exception as error:
                 original, outcome["error"] = error, dump_error(error)
+            if is_tool and measure_json(escape(outcome)) > MAX_STEP_BYTES:
+                outcome = {"value": {"kind": "tool_failed", "message": RESULT_TOO_LARGE}, "is_too_large": True}
             if is_once and (failure := _describe_retry(outcome.get("value", {}))):
                 outcome["value"] |= _report_unknown(run, params.name, own_id, f"has failed ({failure:.2000})")
             if is_tool and scope.at_most_once_steps:
                 outcome["has_once_steps"] = True
             if is_tool and usage != before:
                 outcome["usage"] = JSON_CODEC.dump(RunUsage, usage - before)
-            if "error" in outcome and not is_once:
+            if original and not is_once:
                 raise AgentStepError(outcome["error"]["reason"], outcome) from original
+            if original:
+                log_original(name, original)
             return escape(outcome)
 
-        await run.settle(run.failed_requests)  # a hook has answered in the place of the model
+        run.unhandled_requests.clear()  # a hook has answered in the place of the model
+        run.unhandled_operations.add(name)
         if is_once:
             run.control.begun.append(params.name)
         outcome: Json
@@ -131,9 +136,11 @@ class _BoundOperation:
             step = run.call.step(name, execute, at_most_once=is_once)
             outcome = unescape(await (_protect(run, step) if is_once else step))
         except AgentStepError as failure:
-            outcome = run.failed_operations[name] = json.loads(failure.outcome)
+            outcome = failure.read_outcome()
         except StepInterrupted as interruption:
             outcome = {"value": _report_unknown(run, params.name, interruption.step_id, "was interrupted")}
+        except Refusal:
+            raise
         except StateError as error:
             if is_tool and error.code != STATE_LIMIT:
                 advice = 'A tool that changes the state needs metadata={"limpet": False}'
@@ -148,7 +155,9 @@ class _BoundOperation:
         if "usage" in outcome:
             ctx.usage.incr(JSON_CODEC.load(RunUsage, outcome["usage"]))
         if "error" in outcome:
-            raise original or load_error(outcome["error"])
+            raise load_error(outcome["error"])
+        if "is_too_large" in outcome:
+            run.control.fail(answer_too_large())
         if is_once and ("is_refused" in outcome or outcome["value"]["kind"] == "approval_required"):
             run.control.begun.remove(params.name)
         return operation.result_codec.load(outcome["value"])

@@ -15,7 +15,7 @@ from pydantic_ai.ui.vercel_ai import VercelAIAdapter, VercelAIEventStream
 from pydantic_ai.ui.vercel_ai.response_types import BaseChunk
 
 from limpet.pydantic_ai._json import Json, for_page
-from limpet.pydantic_ai._turn import DECLINED, NOT_FINISHED, Turn
+from limpet.pydantic_ai._turn import DECLINED, NOT_FINISHED, Turn, approval_id
 
 _OPEN_STATES = ("input-streaming", "input-available", "approval-requested", "approval-responded")
 _TOOL_STATES = {
@@ -199,11 +199,6 @@ class AnswerWriter:
             await self._stream(chunk["delta"] if is_plain else chunk)
 
 
-def approval_id(run_id: str, tool_call_id: str) -> str:
-    """Includes the asking call's ID. If a model reuses a tool call's ID, an old approval must not count again."""
-    return f"{run_id}:{tool_call_id}"
-
-
 def show_turn(turn: Turn, *, is_last: bool) -> list[Json]:
     """Returns the user message and the assistant message of a turn, as far as they have content."""
     question, answer = for_page([question_of(turn), answer_of(turn)])
@@ -235,7 +230,7 @@ def answer_of(turn: Turn) -> Json:
         elif steps:
             steps[-1].append(ModelRequest([part for part in message.parts if isinstance(part, ToolReturnPart)]))
     parts = [part for step in steps for part in [{"type": "step-start"}, *_dump(step, "assistant")]]
-    external = {call.tool_call_id for call in turn.waiting.calls}
+    external = {call.tool_call_id for call in turn.waiting_for_model.calls}
     for part in parts:
         if part.get("state") == "approval-requested" and part["toolCallId"] in external:
             part["state"] = "input-available"

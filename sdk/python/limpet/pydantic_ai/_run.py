@@ -1,8 +1,7 @@
 """One run of an agent in a call: its handle, the names of its steps, and its failed steps.
 
-An ordinary step that fails has no outcome, so that a retry of the call runs its function again. But if a hook or a
-fallback handles the error and the run goes on, all later attempts must take the same path. So the run then takes the
-failed step again, with a function that returns the error as a value. The code calls that *settling* the step.
+If a hook or a fallback handles the error of a step, the error stays, so that all later attempts take the same path. An
+error that ends the run is forgotten instead, so that a retry of the call runs the step's function again.
 """
 
 import asyncio
@@ -19,11 +18,11 @@ from pydantic_ai import CancellationToken, RunContext
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.exceptions import UserError
 
+from limpet._base._step_name import Identity, split_name
 from limpet._errors import NonRetryableError
 from limpet._instances._current_call import current_call
-from limpet._instances._steps import method_of
+from limpet._instances._steps import forget_errors, method_of
 from limpet._task import Scope, StepScope, current_scope
-from limpet.pydantic_ai._json import escape
 
 _MAX_NAME_BYTES = 256
 
@@ -35,6 +34,8 @@ class RunControl(AbstractCapability[Any]):
     begun: list[str] = field(default_factory=list)
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
     is_accepted: bool = False  # true once the library has accepted the run's arguments
+    run_id: str | None = None
+    failure: Exception | None = None  # ends the run before its next request
 
     async def for_run(self, ctx: RunContext[Any]) -> "RunControl":
         self.is_accepted = True
@@ -44,6 +45,10 @@ class RunControl(AbstractCapability[Any]):
         """Ends the current request to the model, or else the next one. The run then raises `RunCancelled`."""
         self.stopped.set()
 
+    def fail(self, error: Exception) -> None:
+        """Ends the run with an error once its running tools have finished, so that the messages get their results."""
+        self.failure = self.failure or error
+
 
 @dataclass
 class _ScopeRuns:
@@ -52,7 +57,7 @@ class _ScopeRuns:
     ids: Counter[str] = field(default_factory=Counter)  # by the name of the agent
     labels: Counter[str] = field(default_factory=Counter)
     active: list["Run"] = field(default_factory=list)
-    controls: list[tuple[str | None, RunControl]] = field(default_factory=list)  # with the IDs of their runs
+    begun: list[tuple[str | None, list[str]]] = field(default_factory=list)  # the ID and `RunControl.begun` of each run
     # Pairs of an agent's name and a prompt's digest.
     prompts: set[tuple[str, str]] = field(default_factory=set)
     replaced_prompts: set[tuple[str, str]] = field(default_factory=set)  # stored for a run that now has another prompt
@@ -84,8 +89,8 @@ def find_begun_tools(run_id: str | None) -> list[str] | None:
     """Returns `RunControl.begun` of a run of the current method, or None if the method has had no such run."""
     scope = current_scope()
     assert scope
-    controls = [control for known, control in _runs_of(scope).controls if known == run_id]
-    return [tool for control in controls for tool in control.begun] if controls else None
+    lists = [begun for known, begun in _runs_of(scope).begun if known == run_id]
+    return [tool for begun in lists for tool in begun] if lists else None
 
 
 def _digest(text: str) -> str:
@@ -114,9 +119,10 @@ class Run:
         self.tokens: list[CancellationToken] = []  # from `StopOn`
         self.is_replaying = False  # true if the latest request has come from an earlier attempt
         self.protected: set[asyncio.Task[Any]] = set()  # the running steps of at-most-once tools
-        # The values that settle failed steps, by the name of the step.
-        self.failed_requests: dict[str, Any] = {}
-        self.failed_operations: dict[str, Any] = {}
+        # The names of the steps that have no result, until the run has gone on without them.
+        self.unhandled_requests: set[str] = set()
+        self.unhandled_operations: set[str] = set()
+        self.errors_at_failed_tool: set[Identity] | None = None  # set from a tool's failure until the next request
 
     def __enter__(self) -> None:
         for other in self._siblings.active:
@@ -144,7 +150,7 @@ class Run:
         return not self._scope.is_open or bool(self._scope.task and self._scope.task.is_cancelled)
 
     def name_step(self, subject: str) -> str:
-        """Returns a new name. Limpet's own count would skip failed steps, and refuse parallel ones."""
+        """Returns a new name. Limpet refuses a name that is running or has failed."""
         self._counts[subject] += 1
         count = self._counts[subject]
         name = f"{self._label}: {subject}" + (f" ({count})" if count > 1 else "")
@@ -157,18 +163,21 @@ class Run:
         """Returns the name of a request to the model. The tries for one answer share its number."""
         return self.name_step(f"model {self._answers + 1}")
 
-    async def note_answer(self) -> None:
-        """Settles the failed requests. If all models fail instead, a retry of the call asks each of them again."""
+    def note_answer(self) -> None:
+        """Keeps the errors of the failed requests. If all models fail instead, a retry asks each of them again."""
         self._answers += 1
-        await self.settle(self.failed_requests)
+        self.unhandled_requests.clear()
 
-    async def settle(self, failed: dict[str, Any]) -> None:
-        async def identity(value: Any) -> Any:
-            return value
+    async def forget_unhandled_errors(self) -> None:
+        """Includes the steps of tools without a step that a failed tool has cancelled. A retry would wait in them."""
+        names = self.unhandled_requests | self.unhandled_operations
+        if self.errors_at_failed_tool is not None:
+            names |= {split_name(name)[1] for name, _ in self.list_errors() - self.errors_at_failed_tool}
+        if names and not self.is_attempt_over:
+            await forget_errors(self._scope, names)
 
-        for name in list(failed):
-            if name in failed:  # a parallel tool may have settled the step
-                await self.call.step(name, identity, escape(failed.pop(name)))
+    def list_errors(self) -> set[Identity]:
+        return set(self._scope.error_orders)
 
     async def wait_for_protected(self) -> None:
         """Returns after the running at-most-once tools have passed on their results. A tool never waits for itself."""
@@ -177,8 +186,8 @@ class Run:
             await asyncio.sleep(0)
 
     def set_control(self, control: RunControl, run_id: str | None) -> None:
-        self.control = control
-        self._siblings.controls.append((run_id, control))
+        self.control, control.run_id = control, run_id
+        self._siblings.begun.append((run_id, control.begun))
 
     @contextlib.contextmanager
     def watch_steps(self, tool: str, scope: Scope | None = None) -> Iterator[None]:

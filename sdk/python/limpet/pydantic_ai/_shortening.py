@@ -9,8 +9,7 @@ from typing import Any
 from pydantic_ai.messages import (
     ModelMessage,
     ModelMessagesTypeAdapter,
-    NativeToolCallPart,
-    NativeToolReturnPart,
+    ModelResponse,
     SystemPromptPart,
     TextContent,
     TextPart,
@@ -20,13 +19,15 @@ from pydantic_ai.messages import (
     UserPromptPart,
 )
 
+from limpet.pydantic_ai._mending import mend_answer
+
 _MAX_PART_BYTES = 8 << 10
 _NO_FILE = "[A file was removed.]"
 
 
 def shorten(messages: Sequence[ModelMessage]) -> list[ModelMessage]:
     """Returns the messages without files, and with about 8 KiB in each part. Each tool call keeps its result."""
-    copies = [copy.copy(message) for message in messages]
+    copies = [mend_answer(one) if isinstance(one, ModelResponse) else copy.copy(one) for one in messages]
     for message in copies:
         message.parts = [short for part in message.parts if (short := _shorten_part(message, part))]
     return copies
@@ -41,8 +42,6 @@ def _shorten_part(message: ModelMessage, part: Any) -> Any:
             return dataclasses.replace(part, content=short)
         case TextPart(content=content):
             return TextPart(_clip(content))
-        case NativeToolCallPart() | NativeToolReturnPart():  # providers refuse a call without its large result
-            return None
         case ToolCallPart() if not _is_small(message, part):
             return ToolCallPart(part.tool_name, {}, part.tool_call_id, ui_visibility=part.ui_visibility)
         case ToolReturnPart() if part.files or not _is_small(message, part):

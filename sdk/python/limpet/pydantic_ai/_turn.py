@@ -1,8 +1,11 @@
 """`Turn`, the item of a `History`."""
 
+import copy
+import dataclasses
 import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 from pydantic import BaseModel, TypeAdapter
 from pydantic_ai import DeferredToolRequests
@@ -18,8 +21,10 @@ from pydantic_ai.messages import (
     UserPromptPart,
 )
 
-from limpet._base import _log
+from limpet._errors import AppError, StateError
+from limpet._state._step_type import step_type_of
 from limpet.pydantic_ai._json import Json, escape, unescape
+from limpet.pydantic_ai._mending import mend
 from limpet.pydantic_ai._shortening import shorten
 
 DECLINED = "The user has sent a new message instead of answering, so the tool call was not executed."
@@ -28,6 +33,8 @@ UNKNOWN = (
     "The outcome is unknown: this tool call has ended without a result, and may or may not have taken effect. "
     "Do not repeat the call. Tell the user that it must be checked."
 )
+NOT_RUN = "The tool hasn't run, because the answer has ended early."
+RESULT_TOO_LARGE = "The tool has run, but its result is too large to store. Do not repeat this call."
 _REQUESTS = TypeAdapter(DeferredToolRequests)
 
 
@@ -51,6 +58,10 @@ class Turn(BaseModel):
     """True if an error or a stop came before the model answered the last messages."""
     waiting_json: Json | None = None
     """The `DeferredToolRequests` with which the latest run has ended, if any."""
+    repeated_ids: list[str] = []
+    """The IDs of the waiting approvals that earlier tool calls have had too."""
+    error: str | None = None
+    """The text for the user, if the latest run has failed."""
 
     @property
     def messages(self) -> list[ModelMessage]:
@@ -65,43 +76,72 @@ class Turn(BaseModel):
 
     @property
     def waiting(self) -> DeferredToolRequests:
-        """The tool calls that wait for an approval or a result. Only the last turn can get these."""
+        """The tool calls that wait for an approval or a result. Only the last turn can get these.
+
+        An approval whose ID is among `repeated_ids` has a longer ID, so that an old decision can't answer it.
+        """
+        return self.lengthen_ids(self.waiting_for_model)
+
+    def lengthen_ids(self, requests: DeferredToolRequests) -> DeferredToolRequests:
+        if not (ids := {old: approval_id(self.call, old) for old in self.repeated_ids}):
+            return requests
+        renamed = copy.copy(requests)
+        for name, table in vars(requests).items():
+            if isinstance(table, dict):  # such as `metadata`, which has the IDs as keys
+                setattr(renamed, name, {ids.get(key, key): value for key, value in table.items()})
+        renamed.approvals = [
+            dataclasses.replace(call, tool_call_id=ids.get(call.tool_call_id, call.tool_call_id))
+            for call in requests.approvals
+        ]
+        return renamed
+
+    @property
+    def waiting_for_model(self) -> DeferredToolRequests:
+        """Like `waiting`, with the IDs that the model has chosen."""
         if self.waiting_json is None:  # `History.add` may have stored messages without a run's output
             return DeferredToolRequests(approvals=find_open_calls(self.messages))
         return _REQUESTS.validate_python(unescape(self.waiting_json))
 
-    def set_output(self, output: object) -> None:
-        self.waiting_json = None
+    def set_output(self, output: object) -> list[str]:
+        """Sets the waiting tool calls. It returns a description of each value that it can't keep exactly."""
+        losses: list[str] = []
+        self.waiting_json, self.repeated_ids, self.error, self.is_unanswered = None, [], None, False
         if isinstance(output, DeferredToolRequests):
-            self.waiting_json = escape(_REQUESTS.dump_python(output, mode="json", fallback=_describe))
+            self.waiting_json = escape(_REQUESTS.dump_python(output, mode="json", fallback=_use_repr(losses)))
+        return losses
 
-    def add_messages(self, messages: Sequence[ModelMessage]) -> None:
+    def add_messages(self, messages: Sequence[ModelMessage]) -> list[str]:
+        """Adds all messages, because an error would lose the payments in them. Its result is as in `set_output`."""
+        losses: list[str] = []
         for message in messages:
             try:
-                text = ModelMessagesTypeAdapter.dump_json([message], fallback=_describe)
+                text = ModelMessagesTypeAdapter.dump_json([message], fallback=_use_repr(losses))
                 ModelMessagesTypeAdapter.validate_json(text)  # an unreadable message would fail each later turn
             except ValueError as error:
-                _log.warning(f"the history shortens a message that it can't store: {error!s:.300}")
-                text = ModelMessagesTypeAdapter.dump_json(shorten([message]), fallback=_describe)
+                losses.append(f"a message is shortened, because it can't be stored: {error!s:.300}")
+                text = ModelMessagesTypeAdapter.dump_json(shorten([message]), fallback=repr)
             self.messages_json += escape(json.loads(text))
+        return losses
 
     def messages_for_model(self) -> list[ModelMessage]:
-        """Shortens unanswered messages, because content that the provider refuses would fail each later turn."""
-        messages = self.messages
+        """Mends answers and shortens unanswered messages, because content that is refused would fail each turn."""
+        messages = mend(self.messages)
         if not self.is_unanswered:
             return messages
         start = len(messages) - len(_find_last_requests(messages))
         return messages[:start] + shorten(messages[start:])
 
-    def smaller_forms(self) -> Iterator["Turn"]:
-        """Yields ever smaller replacements: without the page's copies, with short parts, and with only a note."""
+    def complete_forms(self) -> Iterator["Turn"]:
+        """Yields the turn, and then copies without the page's messages, which `Chat` can derive."""
+        yield self
         bare = self.model_copy(update={"question": None, "answer": None})
         if self.question and self.answer:
             yield bare.model_copy(update={"answer": self.answer})
             yield bare.model_copy(update={"question": self.question})
         yield bare
 
-        _log.warning(f"the turn of the call {self.call} can't be stored whole, so the history shortens it")
+    def shortened_forms(self) -> Iterator["Turn"]:
+        """Yields a copy with short parts, and then a copy with only a note."""
         messages, waiting = shorten(self.messages), self.waiting_json
         if find_open_calls(messages) != find_open_calls(self.messages):  # nobody may approve a call without its input
             messages, waiting = messages + close_open_calls(messages, interrupt), None
@@ -110,15 +150,37 @@ class Turn(BaseModel):
             ModelResponse([TextPart("[This turn was too large to store. Its tools may have taken effect.]")]),
         ]
         for kept, waiting_json in ((messages, waiting), (note, None)):
-            turn = bare.model_copy(update={"messages_json": [], "waiting_json": waiting_json})
+            turn = self.model_copy(update={"question": None, "answer": None, "messages_json": []})
+            turn.waiting_json, turn.error = waiting_json, self.error or answer_too_large().message
             turn.add_messages(kept)
             yield turn
 
 
-def _describe(value: object) -> str:
-    """Replaces a value without a JSON form. An error would lose the whole turn, with the payments in it."""
-    _log.warning(f"a message contains a {type(value).__name__}, which has no JSON form: the history stores its repr")
-    return repr(value)
+def approval_id(run_id: str, tool_call_id: str) -> str:
+    """Includes the asking call's ID. If a model reuses a tool call's ID, an old approval must not count again."""
+    return f"{run_id}:{tool_call_id}"
+
+
+def measure(messages: Sequence[ModelMessage]) -> int:
+    """Returns the bytes that messages need in a turn. It raises `StateError` if they can't be stored and read back."""
+    try:
+        text = ModelMessagesTypeAdapter.dump_json(list(messages))
+        ModelMessagesTypeAdapter.validate_json(text)
+    except ValueError as error:
+        raise StateError(f"{error!s:.300}") from None
+    return len(step_type_of(Any).encode({"messages_json": escape(json.loads(text))})[0].encode())
+
+
+def answer_too_large() -> AppError:
+    return AppError("too_large", "The answer is too large to store.")
+
+
+def _use_repr(losses: list[str]) -> Callable[[object], str]:
+    def describe(value: object) -> str:
+        losses.append(f"a {type(value).__name__} has no JSON form, so the history has its repr")
+        return repr(value)
+
+    return describe
 
 
 def _find_last_requests(messages: Sequence[ModelMessage]) -> list[ModelMessage]:
