@@ -21,7 +21,7 @@ class PythonWorkers:
 
     def __init__(self, directory: Path) -> None:
         self.context = multiprocessing.get_context("forkserver")
-        libraries = ["aiohttp", "hatchet_sdk", "limpet.pydantic_ai", "pydantic_ai.models.openai", "openai.resources"]
+        libraries = ["aiohttp", "hatchet_sdk", "limpet.pydantic_ai", "provider_models", "openai.resources"]
         self.context.set_forkserver_preload(["__main__", *libraries])
 
     def start(self, log: Path, environment: dict[str, str]) -> int:

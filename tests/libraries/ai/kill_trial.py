@@ -2,9 +2,13 @@
 
 The model answers differently each time. No stored request may be repeated, and nothing may be paid twice. Results,
 streams, histories and states must agree with the cluster's stored steps and with the bank.
+
+Users also stop answers, cancel calls and repeat their approvals. Each provider must accept each history, an approval
+must pay at most once, and its turn must have the receipt or say that the outcome is unknown.
 """
 
 import argparse
+import contextlib
 import dataclasses
 import itertools
 import json
@@ -22,6 +26,7 @@ from typing import Any
 
 import limpet
 import limpet.blocking
+from fake_providers import Providers
 from kill_check import Call, Check, Conversation, Records, Turn
 from kill_launchers import LANGUAGES, ROOT
 from kill_services import Services
@@ -32,6 +37,7 @@ from cluster import Cluster
 PATIENCE = 60  # seconds for any wait
 MAX_KILLS_OF_A_TURN = 3  # spreads the kills over many turns
 TURNS_OF_A_CONVERSATION = 4
+INTERRUPTIONS = {"Chat.chat": ["stop", "cancel"], "History.run": ["cancel"]}
 
 app = limpet.App()
 
@@ -44,12 +50,16 @@ class Support(limpet.Stateful):
 
     async def chat(self, request: Any) -> Any: ...
 
+    @limpet.method(shared=True)
+    async def stop(self, run_id: str) -> Any: ...
+
 
 class Trial:
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
         self.options, self.directory, self.random = options, directory, random.Random(options.seed)
         self.launcher = LANGUAGES[options.language](directory)
-        self.ways = itertools.cycle(options.way or self.launcher.ways)
+        # The ways that can be interrupted get half of the turns.
+        self.ways = itertools.cycle(options.way or [*self.launcher.ways, "Chat.chat", "History.run", "Chat.chat"])
         self.cluster, self.records = Cluster(directory), Records()
         self.services = Services(self.records, options.seed)
         os.environ.update(self.cluster.env(1))  # for the calls of this process
@@ -62,8 +72,8 @@ class Trial:
     def start_worker(self) -> None:
         name = f"worker-{len(self.workers) + 1}"
         variables = {
-            "OPENAI_BASE_URL": f"{self.services.url}/v1",
-            "OPENAI_API_KEY": name,  # tells the model which worker runs a turn
+            "OPENAI_BASE_URL": f"{self.services.url}/{name}/v1",  # for all providers; it tells which worker runs a turn
+            "OPENAI_API_KEY": "fake",
             "BANK_URL": f"{self.services.url}/bank",
             "TRIAL_OMIT": self.options.omit or "",
         }
@@ -73,19 +83,50 @@ class Trial:
     def talk(self, person: int) -> None:
         """Holds one conversation after the other, until the kills end."""
         for number in itertools.count(1):
-            conversation = Conversation(f"{person}.{number}")
+            provider = Providers.NAMES[(person + number) % len(Providers.NAMES)]
+            conversation = Conversation(f"{provider}.{person}.{number}")
             self.records.conversations.append(conversation)
-            for position in range(TURNS_OF_A_CONVERSATION):
-                way = next(self.ways)
-                turn = Turn(f"{conversation.key}.{position} {way}", way, approves=self.random.random() < 0.7)
-                conversation.turns.append(turn)
-                approvals = self.call(conversation.key, turn, [])
-                while approvals:
-                    approvals = self.call(conversation.key, turn, approvals)
-                if not self.is_killing:
-                    return
+            while len(conversation.turns) < TURNS_OF_A_CONVERSATION and (self.is_killing or not conversation.turns):
+                self.take_turn(conversation, self.options.interruptions)
+            if conversation.turns[-1].is_interrupted:  # a model must get the interrupted turn
+                self.take_turn(conversation, 0)
+            if not self.is_killing:
+                return
 
-    def call(self, key: str, turn: Turn, approvals: list[str]) -> list[str]:
+    def take_turn(self, conversation: Conversation, interruptions: float) -> None:
+        way, key = next(self.ways), conversation.key
+        turn = Turn(f"{key}.{len(conversation.turns)} {way}", way, approves=self.random.random() < 0.7)
+        conversation.turns.append(turn)
+        approvals = self.call(key, turn, [], interruptions / 2)
+        while approvals:
+            following = self.call(key, turn, approvals, interruptions)
+            if way in INTERRUPTIONS and (turn.calls[-1].interruption or self.random.random() < interruptions / 2):
+                following = self.call(key, turn, approvals, 0, is_repeat=True) or following
+            approvals = following
+
+    def interrupt(self, key: str, turn: Turn, call: Call, started: Any, is_approval: bool) -> None:
+        """Waits until the turn has reached the model or the bank, so that few calls end before they have begun."""
+
+        def count_activity() -> int:
+            requests = [request for request in list(self.records.requests) if request.prompt == turn.prompt]
+            orders = {tool_call.order for request in requests for tool_call in request.tool_calls}
+            return len(requests) + sum(entry.order in orders for entry in list(self.records.bank))
+
+        before = count_activity()
+        while count_activity() == before and not call.has_ended:
+            time.sleep(0.02)
+        time.sleep(self.random.uniform(0, 0.6 if is_approval else 1.2))
+        if not call.has_ended:
+            call.interruption = self.random.choice(INTERRUPTIONS[turn.way])
+            if call.interruption == "cancel":
+                started.cancel()
+            else:
+                with contextlib.suppress(limpet.CallError):  # a kill can fail the shared method
+                    limpet.blocking.call(Support.key(key).stop, call.run_id)
+
+    def call(
+        self, key: str, turn: Turn, approvals: list[str], interruptions: float, *, is_repeat: bool = False
+    ) -> list[str]:
         """Sends the turn's prompt, or else its decision about the approvals. Returns the IDs of new approvals."""
         if turn.way != "Chat.chat":
             content = {"approvals": dict.fromkeys(approvals, turn.approves)} if approvals else {"prompt": turn.prompt}
@@ -96,9 +137,12 @@ class Trial:
         else:
             message = {"id": turn.prompt, "role": "user", "parts": [{"type": "text", "text": turn.prompt}]}
             started = limpet.blocking.start(Support.key(key).chat, {"message": message})
-        call, values = Call(started.run_id), []
+        call, values = Call(started.run_id, is_repeat=is_repeat), []
         turn.calls.append(call)
         self.running[turn.prompt] = turn
+        interrupter = None
+        if turn.way in INTERRUPTIONS and self.random.random() < interruptions:
+            interrupter = self.run_in_thread(self.interrupt, key, turn, call, started, bool(approvals))
         for chunk in started:
             if chunk.restart:
                 call.streamed, call.has_gap, values = "", False, []
@@ -107,11 +151,15 @@ class Trial:
             if chunk.value is not None:
                 values.append(chunk.value)
         del self.running[turn.prompt]
+        call.has_ended = True
+        if interrupter:
+            interrupter.join()
         try:
             result = started.result()
         except limpet.CallError as error:
-            call.error = str(error)
+            call.error, call.code = str(error), error.code or ""
             return []
+        call.is_stopped = any(value.get("finishReason") == "interrupted" for value in values)
         call.text = result.get("text")
         call.error = "".join(value["errorText"] for value in values if value["type"] == "error")
         return result.get("approvals") or [v["approvalId"] for v in values if v["type"] == "tool-approval-request"]
@@ -166,7 +214,7 @@ class Trial:
             for call in turn.calls:
                 call.steps = self.cluster.ask("run", "steps", call.run_id)
 
-    def run_in_thread(self, function: Callable[..., None], *arguments: int) -> threading.Thread:
+    def run_in_thread(self, function: Callable[..., None], *arguments: Any) -> threading.Thread:
         def run() -> None:
             try:
                 function(*arguments)
@@ -206,6 +254,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--conversations", type=int, default=16, help="conversations at once")
     parser.add_argument("--workers", type=int, default=6, help="workers at once")
     parser.add_argument("--pause", type=float, default=0.4, help="mean seconds between two kills of workers")
+    parser.add_argument("--interruptions", type=float, default=0.5, help="share of suitable calls to stop or cancel")
     parser.add_argument("--seed", type=int, default=1, help="seed of the pauses, victims and answers")
     parser.add_argument("--way", action="append", help="use only this way to run the agent; can be repeated")
     parser.add_argument(

@@ -1,6 +1,7 @@
 """The Python worker of kill_trial.py. kill_worker.mts has the same tools and methods."""
 
 import asyncio
+import functools
 import os
 import uuid
 from collections.abc import AsyncIterable
@@ -10,6 +11,7 @@ import aiohttp
 import limpet
 import pydantic_ai as ai
 from limpet.pydantic_ai import Chat, Durability
+from provider_models import create_model
 from pydantic import BaseModel
 
 OMIT = os.environ["TRIAL_OMIT"]
@@ -22,6 +24,11 @@ agent = ai.Agent(
     output_type=[str, ai.DeferredToolRequests],
     capabilities=[] if OMIT == "adapter" else [Durability()],
 )
+
+
+@functools.cache
+def model_of(provider: str) -> Any:
+    return create_model(provider, os.environ["OPENAI_BASE_URL"])
 
 
 async def send(path: str, order: str) -> str:
@@ -85,7 +92,7 @@ class Support(Chat[Memory]):
 
     @property
     def run_options(self) -> dict[str, Any]:
-        return {"deps": self}
+        return {"deps": self, "model": model_of(self.key.partition(".")[0])}
 
     @limpet.method(timeout="10m")
     async def say(self, input: Input) -> dict[str, Any]:

@@ -68,3 +68,41 @@ def test_problems(spoil: Callable[[Records], object], kinds: set[str]) -> None:
     records = good_records()
     spoil(records)
     assert {problem.partition(":")[0] for problem in Check(records).problems} == kinds
+
+
+def interrupted_records() -> Records:
+    """Returns a turn whose approval was cancelled after its payment and then repeated, and one more turn."""
+    asked = [("user", "hi"), ("assistant", ""), ("c1-0-refund", "receipt 1"), ("user", "bye")]
+    requests = [
+        Request(1, "hi", 0, "a", asked[:1], "", [ToolCall("c1-0-refund", "refund", "r1o0")]),
+        Request(2, "bye", 0, "a", asked, "r2w0 ", []),
+    ]
+    calls = [
+        Call("ask", steps=[{"status": "DONE", "text": "step", "result": "r1o0"}]),
+        Call("approve", error="cancelled", code="limpet.cancelled", interruption="cancel"),
+        Call("again", error="refused", code="not_waiting", is_repeat=True),
+    ]
+    last = Call("bye", streamed="r2w0 ", steps=[{"status": "DONE", "text": "step", "result": "r2w0"}])
+    parts = [
+        {"type": "text", "text": "hibyer2w0 "},
+        {"type": "tool", "toolCallId": "c1-0-refund", "output": "receipt 1"},
+    ]
+    turns = [Turn("hi", "Chat.chat", True, calls), Turn("bye", "iter", True, [last])]
+    conversation = Conversation("key", turns, messages=[{"parts": parts}])
+    return Records([conversation], requests, [BankRequest(1, "r1o0", "step-id", is_paid=True)])
+
+
+@pytest.mark.parametrize(
+    ("spoil", "kinds"),
+    [
+        (lambda r: None, set()),
+        (lambda r: r.bank.insert(0, BankRequest(0, "r1o0", "another call", is_paid=True)), {"twice"}),
+        (lambda r: r.requests[1].transcript.__setitem__(2, ("c1-0-refund", "declined")), {"tool", "page"}),
+        (lambda r: r.refusals.append("no reasoning"), {"refused"}),
+        (lambda r: setattr(r.conversations[0].turns[0], "approves", False), {"tool"}),
+    ],
+)
+def test_problems_of_an_interrupted_turn(spoil: Callable[[Records], object], kinds: set[str]) -> None:
+    records = interrupted_records()
+    spoil(records)
+    assert {problem.partition(":")[0] for problem in Check(records).problems} == kinds
