@@ -164,6 +164,8 @@ func (s *methodSteps) takeStoredError(step *methodStep) *limpetv1.MethodStep {
 }
 
 // repeatError does what the step has done when it had this stored error.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (u stepUse) repeatError(ctx context.Context, step *methodStep, record *limpetv1.MethodStep) error {
 	s, stored := u.steps, readStoredError(record)
 	s.markReplayed(step)
@@ -195,6 +197,8 @@ func (u stepUse) repeatError(ctx context.Context, step *methodStep, record *limp
 }
 
 // awaitCancellation waits until the method cancels a step again, or the attempt ends.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) awaitCancellation(ctx context.Context, step *methodStep) {
 	advice := "To run its function again, use " + s.forgetCommand(step.stepKey)
 	if s.isFirstWarning("cancelled", step.name) {

@@ -37,7 +37,6 @@ func TestRunsOfAnOuterFunctionShareTheirInnerSteps(t *testing.T) {
 	})
 }
 
-//nolint:contextcheck // the functions use other contexts on purpose
 func TestTextAndStepIDBelongToTheRunningFunction(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		writes := new(journal)

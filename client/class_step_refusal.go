@@ -114,6 +114,8 @@ func (s *methodSteps) checkName(u stepUse) error {
 
 // awaitEarlierWork refuses new at-most-once work while earlier attempts have begun such work that this attempt hasn't asked for,
 // because the new work may be the same under another name. It returns nil if ctx ends first.
+//
+//nolint:contextcheck // checkAttempt checks the context of the method
 func (s *methodSteps) awaitEarlierWork(ctx context.Context, owner *runningStep, title string) error {
 	var timeout <-chan time.Time
 	for hasTimedOut := false; ; {

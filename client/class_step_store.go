@@ -97,7 +97,7 @@ type methodStep struct {
 	hasPassingErrors bool
 	// lastError is the latest error with the status RAISED or CANCELLED that the step has returned. hasLastingError is true if the
 	// cluster has an error of the step that outlasts a failed attempt.
-	lastError      *limpetv1.MethodStep
+	lastError       *limpetv1.MethodStep
 	hasLastingError bool
 	// inner contains the inner steps of all runs of the function. outcome is set once the count has advanced, for the next run of
 	// the outer function.

@@ -83,7 +83,7 @@ func TestLeavingTheLoopWaitsForAllItems(t *testing.T) {
 					return yield("b")
 				}) {
 					if err != nil {
-						return nil //nolint:nilerr // the call must fail all the same
+						return nil // the call must fail all the same
 					}
 					got.add("%s", item)
 					seen <- struct{}{}
@@ -220,11 +220,12 @@ func TestLoopThatHasCancelledItsStepGetsTheItemsAgain(t *testing.T) {
 		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
 			ctx, cancel := context.WithCancel(method)
 			defer cancel()
-			for item := range limpet.YieldingStep(ctx, "model", func(ctx context.Context, yield func(int32) error) error {
+			for item, err := range limpet.YieldingStep(ctx, "model", func(ctx context.Context, yield func(int32) error) error {
 				_ = yield(b.runs.Add(1))
 				<-ctx.Done()
 				return ctx.Err()
 			}) {
+				wantNoError(t, err)
 				got.add("%d", item)
 				cancel()
 				break

@@ -333,7 +333,7 @@ func (n *node) start(r *run) {
 		a.Priority = freeRunPriority
 	}
 	if r.parent != nil {
-		a.ChildWorkflowIndex = new(int32(slices.Index(r.parent.children, r))) //nolint:gosec // a test has fewer children
+		a.ChildWorkflowIndex = new(int32(slices.Index(r.parent.children, r)))
 	}
 	n.outbox = append(n.outbox, a)
 	n.addRunEvent(r, &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(r.attempt)})
