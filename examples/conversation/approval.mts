@@ -1,6 +1,6 @@
 import { openai } from '@ai-sdk/openai';
 import { isStepCount, type ModelMessage, tool } from 'ai';
-import { App, AppError, log, Stored, stepId } from 'limpet';
+import { App, AppError, log, Stored } from 'limpet';
 import { atMostOnce, History } from 'limpet/ai';
 import { z } from 'zod';
 
@@ -8,8 +8,8 @@ const bankUrl = z.url().parse(process.env.BANK_URL);
 
 const refund = tool({
   inputSchema: z.object({ dollars: z.int().positive() }),
-  async execute({ dollars }) {
-    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference: stepId() }) });
+  async execute({ dollars }, { stepId }) {
+    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference: stepId }) });
     if (!response.ok) throw new Error(`The bank has answered with status ${response.status}.`);
     return `Refunded $${dollars}.`;
   },
@@ -36,7 +36,7 @@ class Support extends Stored<object> {
       return await this.#run({ role: 'tool', content });
     } catch (error) {
       if (error instanceof AppError && error.code === 'not_waiting') throw error;
-      log.error(`the turn has failed: ${error}`); // A failed call would forget its payment, and leave the question open.
+      log.error(`the turn has failed: ${error}`); // A failed call would lose the answer so far, and its state.
       return { error: 'The answer is incomplete.' };
     }
   }

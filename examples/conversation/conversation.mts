@@ -1,6 +1,6 @@
 import { openai } from '@ai-sdk/openai';
 import { isStepCount, tool } from 'ai';
-import { App, step, stepId } from 'limpet';
+import { App, currentCall } from 'limpet';
 import { atMostOnce, Chat, chatMethods, withoutStep } from 'limpet/ai';
 import { z } from 'zod';
 
@@ -9,8 +9,8 @@ const bankUrl = process.env.BANK_URL ?? 'http://127.0.0.1:8200';
 const refund = tool({
   description: 'Pays money back to the customer.',
   inputSchema: z.object({ dollars: z.int().positive() }),
-  async execute({ dollars }) {
-    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference: stepId() }) });
+  async execute({ dollars }, { stepId }) {
+    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference: stepId }) });
     if (!response.ok) throw new Error(`The bank has answered with status ${response.status}.`);
     return `Refunded $${dollars}.`;
   },
@@ -21,7 +21,7 @@ class Conversation extends Chat<object> {
     description: 'Shows the text to the customer after some seconds.',
     inputSchema: z.object({ seconds: z.int().positive(), text: z.string() }),
     execute: async ({ seconds, text }, { toolCallId }) => {
-      const due = await step(`due ${toolCallId}`, () => Date.now() + seconds * 1000);
+      const due = await currentCall().step(`due ${toolCallId}`, () => Date.now() + seconds * 1000);
       this.timer(toolCallId, { at: new Date(due) }).remind(text);
       return 'The reminder is set.';
     },

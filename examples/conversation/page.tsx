@@ -6,7 +6,8 @@ import { useEffect, useState } from 'react';
 import { createRoot } from 'react-dom/client';
 
 const id = 'support';
-const transport = new LimpetTransport(async () => (await fetch('/ticket', { method: 'POST' })).text());
+const getTicket = async () => (await fetch('/ticket', { method: 'POST' })).text();
+const transport = new LimpetTransport(getTicket, { onError: (error) => alert(error.message) });
 
 function Conversation({ messages }: { messages: UIMessage[] }) {
   const sendAutomaticallyWhen = lastAssistantMessageIsCompleteWithApprovalResponses;
@@ -40,7 +41,7 @@ function Conversation({ messages }: { messages: UIMessage[] }) {
           </div>
         ))}
       </div>
-      <p role="alert">{chat.error?.message}</p>
+      <p role="alert">{chat.error?.message ?? transport.errorOf(id, chat.messages.at(-1)?.id ?? '')}</p>
       <form
         onSubmit={(event) => {
           event.preventDefault();

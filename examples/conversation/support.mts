@@ -1,6 +1,6 @@
 import { openai } from '@ai-sdk/openai';
 import { isStepCount, tool } from 'ai';
-import { App, Stored, stepId } from 'limpet';
+import { App, Stored } from 'limpet';
 import { atMostOnce, History } from 'limpet/ai';
 import { z } from 'zod';
 
@@ -8,8 +8,8 @@ const bankUrl = z.url().parse(process.env.BANK_URL);
 
 const refund = tool({
   inputSchema: z.object({ dollars: z.int().positive() }),
-  async execute({ dollars }) {
-    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference: stepId() }) });
+  async execute({ dollars }, { stepId }) {
+    const response = await fetch(bankUrl, { method: 'POST', body: JSON.stringify({ dollars, reference: stepId }) });
     if (!response.ok) throw new Error(`The bank has answered with status ${response.status}.`);
     return `Refunded $${dollars}.`;
   },

@@ -20,7 +20,7 @@ async function askBackend(route: string): Promise<string> {
   return response.text();
 }
 
-const transport = new LimpetTransport(() => askBackend('ticket'));
+const transport = new LimpetTransport(() => askBackend('ticket'), { onError: (error) => alert(error.message) });
 
 function Page() {
   const [messages, setMessages] = useState<UIMessage[]>();

@@ -18,6 +18,8 @@ export class Answer {
   position;
   /** @type {string | undefined} The ID of the turn's user message. */
   questionId;
+  /** @type {string | undefined} The error in the call's result. */
+  error;
   /** @type {Map<string, 'approval' | 'output'>} The tool calls that have no outcome yet, with the reply that they need. */
   openTools = new Map();
   #isReplay;
@@ -82,13 +84,18 @@ export class Answer {
     this.position = turn.position;
     this.questionId = questionIdIn(turn.messages);
     const message = answerIn(turn.messages);
-    if (!message) return;
+    /** @type {UIMessageChunk} */
+    const end = this.error === undefined ? { type: 'finish' } : { type: 'error', errorText: this.error };
+    if (!message) {
+      this.#attempt.end = end.type === 'error' ? [end] : [];
+      return;
+    }
     const known = this.#earlier?.parts.length ?? 0;
     this.#restart();
     this.#pass({ type: 'start', messageId: message.id, messageMetadata: message.metadata });
     const outcomes = message.parts.slice(0, known).flatMap(chunksOf).filter(isOutcome);
     for (const chunk of [...outcomes, ...message.parts.slice(known).flatMap(chunksOf)]) this.#pass(chunk);
-    this.#pass({ type: 'finish' });
+    this.#pass(end);
   }
 
   /** Ends the answer after its call has completed. It throws if the page shows a step that the stored answer lacks. */

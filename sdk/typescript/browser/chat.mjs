@@ -6,8 +6,8 @@ import { connect, LimpetError } from './limpet.mjs';
 /** @typedef {import('ai').UIMessage} UIMessage */
 /** @typedef {import('ai').UIMessageChunk} UIMessageChunk */
 /** @typedef {import('./limpet.mjs').Client} Client */
-/** @typedef {import('./limpet.mjs').Call<{last?: string | null}>} Call */
-/** @typedef {{position: number, call: string, messages: UIMessage[]}} Turn */
+/** @typedef {import('./limpet.mjs').Call<{last?: string | null, error?: string}>} Call */
+/** @typedef {{position: number, call: string, messages: UIMessage[], error?: string}} Turn */
 /** @typedef {{turns: Turn[], running?: Turn}} History */
 
 /**
@@ -20,6 +20,13 @@ import { connect, LimpetError } from './limpet.mjs';
  */
 
 /**
+ * @typedef {object} TransportOptions
+ * @property {(error: LimpetError, chatId: string) => void} [onError] Gets the errors that useChat can't show: the code is
+ *   "limpet.not_stopped" if an answer goes on after Stop, or "limpet.not_updated" if `follow` has failed to load new turns.
+ *   Without it, they are uncaught errors of the page.
+ */
+
+/**
  * LimpetTransport is a ChatTransport. Create it once, outside of components: it tracks each chat's turns.
  * @template {UIMessage} [Message=UIMessage]
  */
@@ -27,19 +34,27 @@ export class LimpetTransport {
   /** A resumed answer is sent from its beginning, so useChat must discard the part that it has. */
   resumeStreamIsReplay = true;
   #getTicket;
+  #onError;
   /** @type {Map<string, Conversation>} */
   #conversations = new Map();
 
   /**
    * @param {(chatId: string) => string | Promise<string>} getTicket Gets a new ticket from your backend, for the key
    *   of this chat and the methods chat, messages and stop.
+   * @param {TransportOptions} [options]
    */
-  constructor(getTicket) {
+  constructor(getTicket, options = {}) {
     if (typeof getTicket !== 'function') {
       // The value could be a ticket, which doesn't belong in a log.
       throw new TypeError(`LimpetTransport: got a ${typeof getTicket}; pass a function that returns a new ticket`);
     }
+    const { onError = throwError, ...unknown } = options;
+    const [name] = Object.keys(unknown);
+    if (name !== undefined) throw new TypeError(`LimpetTransport: unknown option ${name}; the only option is onError`);
+    if (typeof onError !== 'function')
+      throw new TypeError(`LimpetTransport: onError is ${onError}: must be a function`);
     this.#getTicket = getTicket;
+    this.#onError = onError;
   }
 
   /**
@@ -65,6 +80,16 @@ export class LimpetTransport {
    */
   hasOlderMessages(chatId) {
     return this.#conversation(chatId).start > 0;
+  }
+
+  /**
+   * Returns the error of the turn that has a message, if its answer has failed or was interrupted. Unlike useChat's `error`,
+   * it stays after a reload.
+   * @param {string} chatId
+   * @param {string} messageId The ID of the user's message, or of the answer.
+   */
+  errorOf(chatId, messageId) {
+    return this.#conversation(chatId).errorOf(messageId);
   }
 
   /**
@@ -99,7 +124,14 @@ export class LimpetTransport {
   /** @param {string} chatId */
   #conversation(chatId) {
     if (typeof chatId !== 'string') throw new TypeError(`the chat's ID is ${chatId}; pass the id of useChat`);
-    const conversation = this.#conversations.get(chatId) ?? new Conversation(connect(() => this.#getTicket(chatId)));
+    // The handler runs by itself, so that its exception can't end a reader or `follow`.
+    const report = (/** @type {LimpetError} */ error) => queueMicrotask(() => this.#onError(error, chatId));
+    const conversation =
+      this.#conversations.get(chatId) ??
+      new Conversation(
+        connect(() => this.#getTicket(chatId)),
+        report,
+      );
     this.#conversations.set(chatId, conversation);
     return conversation;
   }
@@ -116,16 +148,25 @@ export class LimpetTransport {
  * @property {Promise<void>} ended Resolves when the call has ended or the reader has given up.
  */
 
+/**
+ * @typedef {object} ShownTurn
+ * @property {string | undefined} call The call that has written the turn. It is undefined if the page's copy may differ from
+ *   the stored turn.
+ * @property {string | undefined} questionId
+ * @property {string | undefined} lastId The ID of the turn's last message.
+ * @property {string | undefined} error
+ */
+
 /** Conversation connects one chat to its key, and tracks which turns the page shows. */
 class Conversation {
   #client;
+  #report;
   /** The position of the oldest loaded turn. */
   start = 0;
   #isLoaded = false;
   /**
-   * The page's turns by position. `call` is the ID of the call that has written the turn. It is undefined if the page's
-   * copy may differ from the stored turn.
-   * @type {Map<number, {call: string | undefined, questionId: string | undefined}>}
+   * The page's turns by position.
+   * @type {Map<number, ShownTurn>}
    */
   #shownTurns = new Map();
   /** @type {string | undefined} The ID of the newest stored message that the page has. */
@@ -147,9 +188,19 @@ class Conversation {
   /** Notifies `follow` that the page may differ from the history. */
   #onChange = () => {};
 
-  /** @param {Client} client */
-  constructor(client) {
+  /**
+   * @param {Client} client
+   * @param {(error: LimpetError) => void} report Gets the errors that no reader of a stream gets.
+   */
+  constructor(client, report) {
     this.#client = client;
+    this.#report = report;
+  }
+
+  /** @param {string} messageId */
+  errorOf(messageId) {
+    const turns = [...this.#shownTurns.values()];
+    return turns.find(({ questionId, lastId }) => questionId === messageId || lastId === messageId)?.error;
   }
 
   async load() {
@@ -219,8 +270,8 @@ class Conversation {
 
   /** @param {Turn[]} turns */
   #markShown(turns) {
-    for (const { position, call, messages } of turns) {
-      this.#shownTurns.set(position, { call, questionId: questionIdIn(messages) });
+    for (const { position, call, messages, error } of turns) {
+      this.#shownTurns.set(position, { call, questionId: questionIdIn(messages), lastId: messages.at(-1)?.id, error });
     }
   }
 
@@ -395,7 +446,9 @@ class Conversation {
       if (reader.reading.signal.aborted) return;
       reader.isStopped = true;
       this.#unfinishedRunId = undefined;
-      this.#client.call('stop', runId).catch((error) => console.error("limpet: the answer wasn't stopped:", error));
+      this.#client.call('stop', runId).catch((cause) => {
+        this.#report(errorFrom('limpet.not_stopped', "the answer wasn't stopped, so its tools can still run", cause));
+      });
     };
     const stopSoon = () => queueMicrotask(stop); // so that #releaseAbortedReader can run first
     this.#unfinishedRunId = runId;
@@ -406,7 +459,9 @@ class Conversation {
         if (chunk.restart && reader.isStopped) stop();
         answer.add(chunk);
       }
-      this.#lastMessageId = (await call.result()).last ?? undefined;
+      const result = await call.result();
+      this.#lastMessageId = result.last ?? undefined;
+      answer.error = result.error;
     } catch (error) {
       // After an outage the call may still run, and resumeStream() can return to it.
       const isOutage =
@@ -440,12 +495,14 @@ class Conversation {
     if (this.#openTools.size > 0 && !this.#shownTurns.has(position) && !awaitsOutput) this.#markChanged(position - 1);
     this.#openTools = openTools;
     for (const later of this.#shownTurns.keys()) if (later > position) this.#shownTurns.delete(later);
-    this.#shownTurns.set(position, { call: undefined, questionId });
+    /** @type {ShownTurn} */
+    const shown = { call: undefined, questionId, lastId: this.#lastMessageId, error: answer.error };
+    this.#shownTurns.set(position, shown);
     // After a stop or an exception in the page, the stored answer can be longer than the shown answer.
     if (reader.isStopped || !reader.isOpen) return;
     answer.end();
     // In another tab's answer, the open calls still have the state input-streaming.
-    if (runId === this.#ownRunId || !awaitsOutput) this.#shownTurns.set(position, { call: runId, questionId });
+    if (runId === this.#ownRunId || !awaitsOutput) shown.call = runId;
   }
 
   /**
@@ -466,6 +523,9 @@ class Conversation {
       setMessages(this.#adopt(history));
       if (history.running) await resumeStream();
     };
+    const reportFailure = (/** @type {unknown} */ cause) => {
+      if (isFollowing) this.#report(errorFrom('limpet.not_updated', "the chat's messages couldn't be updated", cause));
+    };
     const refresh = async () => {
       hasChanged = true;
       if (isBusy) return;
@@ -473,7 +533,7 @@ class Conversation {
       // While useChat shows an answer, its messages are left alone. The end of the answer calls this function again.
       while (isFollowing && hasChanged && !this.#reader) {
         hasChanged = false;
-        await update().catch((error) => console.error("limpet: the chat's messages couldn't be updated:", error));
+        await update().catch(reportFailure);
       }
       isBusy = false;
     };
@@ -483,6 +543,7 @@ class Conversation {
       onEvent: () => void refresh(),
       onReset: () => void refresh(),
       onStatus: (problem) => problem || void refresh(), // at the first connection, and after an outage
+      onError: reportFailure,
       withText: false,
       onCall({ method, runId, status }) {
         if (method !== 'chat' || status !== 'RUNNING' || runId === runningId) return;
@@ -509,9 +570,27 @@ class Conversation {
     const isSameLength = (turns.at(-1)?.position ?? -1) === Math.max(-1, ...this.#shownTurns.keys());
     return (
       isSameLength &&
-      turns.every(({ position, call }) => position < this.start || this.#shownTurns.get(position)?.call === call)
+      turns.every(({ position, call, error }) => {
+        // A turn that seems interrupted between two attempts gets its answer from the same call.
+        const shown = this.#shownTurns.get(position);
+        return position < this.start || (shown?.call === call && shown.error === error);
+      })
     );
   }
+}
+
+/**
+ * @param {string} code
+ * @param {string} problem
+ * @param {unknown} cause
+ */
+function errorFrom(code, problem, cause) {
+  return new LimpetError(code, `${problem}: ${cause instanceof Error ? cause.message : cause}`, { cause });
+}
+
+/** @param {Error} error */
+function throwError(error) {
+  throw error;
 }
 
 /** @param {UIMessage | undefined} message */

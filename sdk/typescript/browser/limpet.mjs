@@ -71,7 +71,8 @@ const temporaryCallCodes = /^limpet\.(not_started|timeout|worker_lost|cancelled|
 
 /**
  * Call is a call that has been started. Iterating it yields its text from the beginning, and throws if the call fails.
- * `result` waits for the result, and `cancel` cancels the call unless it has ended.
+ * `result` waits for the result, and `cancel` cancels the call unless it has ended. It rejects with the
+ * `httpStatus` 409 if the call has begun a step that runs at most once.
  * @template [Result=any]
  * @typedef {AsyncIterable<Chunk> & {runId: string, result(): Promise<Result>, cancel(): Promise<void>}} Call
  */

@@ -1,9 +1,11 @@
 /** The TypeScript worker of kill_trial.py. kill_worker.py has the same tools and methods. */
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
-import { openai } from '@ai-sdk/openai';
+import { createAnthropic } from '@ai-sdk/anthropic';
+import { createGoogle } from '@ai-sdk/google';
+import { createOpenAI } from '@ai-sdk/openai';
 import { generateText, isStepCount, type ModelMessage, streamText, ToolLoopAgent, tool } from 'ai';
-import { App, currentCall, StepInterrupted, stepId } from 'limpet';
+import { App, currentCall, StepInterrupted } from 'limpet';
 import { atMostOnce, Chat, chatMethods, durable, withoutStep } from 'limpet/ai';
 import { z } from 'zod';
 
@@ -11,15 +13,24 @@ const omit = process.env.TRIAL_OMIT;
 const once: typeof atMostOnce = omit === 'at-most-once' ? (unmarked) => unmarked : atMostOnce;
 const inputSchema = z.object({ order: z.string() });
 
-async function send(path: string, order: string) {
-  const body = JSON.stringify({ order, reference: omit === 'adapter' ? randomUUID() : stepId() });
+/** A key begins with the name of its provider. */
+function modelOf(key: string) {
+  const settings = { baseURL: z.url().parse(process.env.OPENAI_BASE_URL), apiKey: 'fake' };
+  if (key.startsWith('responses')) return createOpenAI(settings).responses('gpt-5');
+  if (key.startsWith('anthropic')) return createAnthropic(settings)('claude-sonnet-4-5');
+  if (key.startsWith('gemini')) return createGoogle(settings)('gemini-3-pro-preview');
+  return createOpenAI(settings).chat('fake');
+}
+
+async function send(path: string, order: string, stepId: string | undefined) {
+  const body = JSON.stringify({ order, reference: omit === 'adapter' ? randomUUID() : stepId });
   return (await fetch(`${process.env.BANK_URL}/${path}`, { method: 'POST', body })).text();
 }
 
 /** Pays in an inner step, and then leaves time for a kill. */
 async function book(order: string) {
   try {
-    const receipt = await currentCall().step('charge', () => send('pay', order), { atMostOnce: true });
+    const receipt = await currentCall().step('charge', ({ id }) => send('pay', order, id), { atMostOnce: true });
     return await setTimeout(200, receipt);
   } catch (error) {
     if (error instanceof StepInterrupted) return `unknown ${error.stepId}`;
@@ -31,13 +42,13 @@ type Input = { way: string; prompt?: string; approvals?: Record<string, boolean>
 
 class Support extends Chat<{ counter: number }> {
   agent = {
-    model: openai.chat('fake'),
+    model: modelOf(this.key),
     tools: {
-      pay: once(tool({ inputSchema, execute: ({ order }) => send('pay', order) })),
-      transfer: tool({ inputSchema, execute: ({ order }) => send('transfer', order) }),
+      pay: once(tool({ inputSchema, execute: ({ order }, { stepId }) => send('pay', order, stepId) })),
+      transfer: tool({ inputSchema, execute: ({ order }, { stepId }) => send('transfer', order, stepId) }),
       book: tool({ inputSchema, execute: ({ order }) => book(order) }),
       count: withoutStep(tool({ inputSchema, execute: () => `count ${++this.state.counter}` })),
-      refund: once(tool({ inputSchema, execute: ({ order }) => send('pay', order) })),
+      refund: once(tool({ inputSchema, execute: ({ order }, { stepId }) => send('pay', order, stepId) })),
     },
     toolApproval: { refund: 'user-approval' as const },
     stopWhen: isStepCount(5),

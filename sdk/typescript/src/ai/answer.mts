@@ -4,11 +4,13 @@ import aiPackage from 'ai/package.json' with { type: 'json' };
 import { requireVersion } from '../base/versions.js';
 import { AppError, reasonOf } from '../errors.js';
 import { streamOf } from './channel.mjs';
+import { mendResponses } from './cut-off.mjs';
 import { type AgentSettings, bindSettings } from './durable.mjs';
 import { stoppedReason } from './model.mjs';
 import {
   awaitsApproval,
   findOpenCalls,
+  notRunText,
   type OpenCall,
   removeCalls,
   resultFor,
@@ -16,12 +18,11 @@ import {
 } from './open-calls.mjs';
 import type { Run } from './owner.mjs';
 import { asJson } from './packing.mjs';
-import { findToolPart, showToolError, type Turn, toolPartsOf } from './turn.mjs';
+import { toModelOutput } from './tool-results.mjs';
+import { findToolPart, showError, showFailure, type Turn, toolPartsOf } from './turn.mjs';
 
 // A named import of a newer function would fail before this check, with a SyntaxError that doesn't name the cause.
 requireVersion('ai', aiPackage.version);
-
-const notRunText = "The tool hasn't run, because the answer has ended early.";
 
 /** Ending is the outcome of an answer. After an error, the turn has the finished steps and tool results. */
 export interface Ending {
@@ -61,7 +62,8 @@ export class Answer {
     let result: Ending['result'];
     this.#emit({ type: 'start', messageId: this.turn.answer.id });
     try {
-      result = this.#begin([...earlier, ...this.turn.messages]);
+      await this.#noteProviderTools();
+      result = this.#begin([...earlier, ...mendResponses(this.turn.messages, false)]);
       for await (const part of result.stream) this.#handle(part);
     } catch (error) {
       this.#failure ??= { error };
@@ -72,8 +74,19 @@ export class Answer {
     const turn = await this.#close();
     const failure = this.run.failure ?? this.#failure;
     const isStopped = this.#finish.type === 'finish' && this.#finish.finishReason === stoppedReason.unified;
-    const isUnanswered = (!!failure || isStopped) && turn.messages.at(-1)?.role !== 'assistant';
-    return { turn: { ...turn, isUnanswered }, result, failure, finish: this.#finish };
+    const isCutOff = !!failure || isStopped;
+    const isUnanswered = isCutOff && turn.messages.at(-1)?.role !== 'assistant';
+    const error = failure && showFailure(failure.error);
+    return { turn: { ...turn, isUnanswered, isCutOff, error }, result, failure, finish: this.#finish };
+  }
+
+  /** noteProviderTools records the approved tools that the provider runs, which happens during the first request. */
+  async #noteProviderTools(): Promise<void> {
+    for (const { call, approvalId, approved } of findOpenCalls(this.turn.messages)) {
+      if (!call.providerExecuted || !approvalId || !approved) continue;
+      const { toolCallId, toolName } = call;
+      await this.run.note?.begin({ key: approvalId, toolCallId, toolName, isStored: true, once: [] });
+    }
   }
 
   #begin(messages: ModelMessage[]): NonNullable<Ending['result']> {
@@ -226,23 +239,6 @@ export class Answer {
 /** runsInPage reports whether only the page can provide the result of a call. */
 export function runsInPage({ tools = {} }: AgentSettings, { call }: OpenCall): boolean {
   return !call.providerExecuted && Object.hasOwn(tools, call.toolName) && !tools[call.toolName]?.execute;
-}
-
-/** toModelOutput converts the output of a tool as the AI SDK does. */
-export async function toModelOutput(
-  tool: ToolSet[string] | undefined,
-  toolCallId: string,
-  input: unknown,
-  output: unknown,
-): Promise<ai.ToolResultPart['output']> {
-  if (tool?.toModelOutput) return tool.toModelOutput({ toolCallId, input, output } as never);
-  return typeof output === 'string'
-    ? { type: 'text', value: output }
-    : { type: 'json', value: asJson(output ?? null) as ai.JSONValue };
-}
-
-function showError(error: unknown): string {
-  return error instanceof AppError ? error.message : showToolError(reasonOf(error));
 }
 
 /** join returns one chunk for two deltas of the same part, because readUIMessageStream copies the message for each chunk. */

@@ -1,10 +1,12 @@
 import { asSchema, type ModelMessage, type ToolContent } from 'ai';
 import { aBoolean, anObject, isObject, isText, type Rule, show } from '../base/options.js';
 import { AppError } from '../errors.js';
-import { runsInPage, toModelOutput } from './answer.mjs';
+import { runsInPage } from './answer.mjs';
 import type { AgentSettings } from './durable.mjs';
 import { approvalFor, awaitsApproval, findOpenCalls, type OpenCall, resultFor } from './open-calls.mjs';
 import { asJson } from './packing.mjs';
+import { checkMessageSize } from './room.mjs';
+import { toModelOutput } from './tool-results.mjs';
 import { extendTurn, findToolPart, type Turn } from './turn.mjs';
 
 // Strangers choose a request, so only the members that are checked here reach the model and the history.
@@ -61,7 +63,7 @@ function isDeeper(value: unknown, levels: number): boolean {
   return levels === 0 || Object.values(value).some((member) => isDeeper(member, levels - 1));
 }
 
-/** checkRequest returns a copy of a request. It throws an AppError with the code bad_message. */
+/** checkRequest returns a copy of a request. It throws an AppError with the code bad_message or too_large. */
 export function checkRequest(given: ChatRequest): ChatRequest {
   checkMembers('request', given, {
     message: optional(anObject),
@@ -74,11 +76,7 @@ export function checkRequest(given: ChatRequest): ChatRequest {
     allowed: `at most ${maxDepth} levels deep`,
     accepts: () => !isDeeper(given, maxDepth),
   });
-  const size = Buffer.byteLength(JSON.stringify(given));
-  check('the size of the request', size, {
-    allowed: `at most ${maxRequestBytes} bytes`,
-    accepts: () => size <= maxRequestBytes,
-  });
+  checkMessageSize(Buffer.byteLength(JSON.stringify(given)), maxRequestBytes);
   const request = asJson(given);
   const { message, replace, approvals = [], outputs = [] } = request;
   for (const [i, approval] of approvals.entries()) {

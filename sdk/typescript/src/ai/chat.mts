@@ -8,14 +8,18 @@ import { Answer } from './answer.mjs';
 import { applyAnswers, type ChatRequest, check, checkRequest, optional, toUserMessage } from './chat-request.mjs';
 import { type AgentSettings, checkSettings } from './durable.mjs';
 import { type Draft, History, ownerOf, storeTurn } from './history.mjs';
+import { markOf } from './interrupted-turns.mjs';
 import { type Owner, Run } from './owner.mjs';
 import { forPage, hasHalf } from './packing.mjs';
 import { declineTurn, newTurn, showTurn, type Turn, unpackTurn } from './turn.mjs';
 
 /** ChatPage is the result of `Chat.messages`. */
 export interface ChatPage {
-  /** The oldest turn is first. `call` is the run ID of the call that has last written the turn. */
-  turns: { position: number; call: string; messages: UIMessage[] }[];
+  /**
+   * The oldest turn is first. `call` is the run ID of the call that has last written the turn. `error` is a text for the
+   * user, if the answer has failed or was interrupted.
+   */
+  turns: { position: number; call: string; messages: UIMessage[]; error?: string }[];
   /** A watcher that begins after this cursor gets exactly the later turns. */
   cursor: string;
 }
@@ -58,9 +62,10 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
 
   /**
    * Answers a message, or continues the last turn, and streams the chunks for useChat. The call completes even if the model
-   * fails, because a failed call would forget a payment. It returns the ID of the newest stored message.
+   * fails, because a failed call would forget a payment. It returns the ID of the newest stored message, and the text of
+   * the answer's error.
    */
-  async chat(request: ChatRequest): Promise<{ last: string }> {
+  async chat(request: ChatRequest): Promise<{ last: string; error?: string }> {
     const { agent, history, runId } = this;
     const owner = ownerOf(this);
     this.#checkDeclaration(owner);
@@ -69,25 +74,15 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     if (this.#earlyStops.has(runId)) stop.abort();
     this.#running = { runId, stop };
     try {
-      const draft = await this.#beginTurn(owner, checkRequest(request), agent);
-      const { position } = draft;
-      const earlier = await history._messagesBefore(position);
-      void this.stream({ type: 'turn', position, messages: forPage(showTurn(draft.turn)) });
+      const checked = checkRequest(request);
+      const empty = newTurn(owner);
+      // Before an operator has retried this call, another call can have stored its interrupted turn.
+      const own = owner.scope.task?.hasSteps && checked.message && (await history._findRecent(empty.answer.id));
+      if (own) return resultOf(own);
+      const draft = await this.#beginTurn(empty, checked, agent);
       const run = new Run(owner, agent.abortSignal ? AbortSignal.any([stop.signal, agent.abortSignal]) : stop.signal);
-      const { turn, failure, finish } = await new Answer(run, agent, draft.turn, this.#createSender()).generate(
-        earlier,
-      );
-      if (failure) {
-        const { error } = failure;
-        log.error(
-          `the answer of ${owner.scope.definition.name}/${this.key} has failed: ${(isError(error) && error.stack) || reasonOf(error)}`,
-        );
-      }
-      const stored = storeTurn(history, owner, { ...draft, turn });
-      this.publish({ type: 'turn', position });
-      const errorText = failure?.error instanceof AppError ? failure.error.message : 'The answer has failed.';
-      void this.stream(failure ? { type: 'error', errorText } : finish);
-      return { last: (showTurn(stored).at(-1) as UIMessage).id };
+      history._prepareRun(run, draft);
+      return resultOf(await this.#answer(run, agent, draft));
     } finally {
       this.#running = undefined;
     }
@@ -97,14 +92,14 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
   async messages(range?: { before?: number }): Promise<ChatPage> {
     check('the argument', range ?? undefined, optional(anObject));
     check('before', range?.before, optional(aCount));
-    const { length } = this.history;
+    const length = await this.history._length();
     const turns: ChatPage['turns'] = [];
     let bytes = 0;
-    for await (const [position, turn] of this.#readBackwards(range?.before ?? length)) {
+    for await (const [position, turn] of this.#readBackwards(Math.min(range?.before ?? length, length))) {
       const messages = forPage(showTurn(position < length - 1 ? declineTurn(turn) : turn));
       bytes += Buffer.byteLength(JSON.stringify(messages));
       if (turns.length > 0 && bytes > maxPageBytes) break;
-      if (turns.unshift({ position, call: turn.call, messages }) === maxPageTurns) break;
+      if (turns.unshift({ position, call: turn.call, messages, ...errorOf(turn) }) === maxPageTurns) break;
     }
     return { turns, cursor: this.cursor };
   }
@@ -123,18 +118,37 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
     throw new NonRetryableError(`${definition.title} is a Chat; declare it with the option methods: chatMethods`);
   }
 
-  async #beginTurn(owner: Owner, request: ChatRequest, agent: AgentSettings): Promise<Draft> {
+  /** answer streams the answer, and returns the stored turn. */
+  async #answer(run: Run, agent: AgentSettings, draft: Draft): Promise<Turn> {
+    const [{ owner }, { position }] = [run, draft];
+    const earlier = await this.history._messagesBefore(position);
+    void this.stream({ type: 'turn', position, messages: forPage(showTurn(draft.turn)) });
+    const ending = await new Answer(run, agent, draft.turn, this.#createSender()).generate(earlier);
+    const stored = storeTurn(this.history, owner, { ...draft, turn: ending.turn });
+    const failure = ending.failure ?? stored.failure;
+    if (failure) {
+      const { error } = failure;
+      const reason = (isError(error) && error.stack) || reasonOf(error);
+      log.error(`the answer of ${owner.scope.definition.name}/${this.key} has failed: ${reason}`);
+    }
+    this.publish({ type: 'turn', position });
+    void this.stream(failure ? { type: 'error', errorText: stored.turn.error } : ending.finish);
+    return stored.turn;
+  }
+
+  async #beginTurn(empty: Turn, request: ChatRequest, agent: AgentSettings): Promise<Draft> {
     const { history } = this;
     const { message } = request;
+    const [last] = await history.last(1);
     if (!message) {
-      const [last] = await history.last(1);
       const turn = await applyAnswers(last && unpackTurn(last), request, agent);
       return { turn, position: history.length - 1, previous: last };
     }
+    const base = markOf(history.length, last && unpackTurn(last));
     if (request.replace) await this.#cut(message.id, request.last);
     const user = { id: message.id, ...(message.metadata !== undefined && { metadata: message.metadata }) };
-    const turn = { ...newTurn(owner), user, messages: [toUserMessage(message.parts)] };
-    return { turn, position: history.length };
+    const turn = { ...empty, user, messages: [toUserMessage(message.parts)] };
+    return { turn, position: history.length, base };
   }
 
   /** cut removes the turn whose user's message has this ID, and all later turns. It ignores an unknown ID. */
@@ -145,22 +159,22 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
       newest ??= showTurn(turn).at(-1)?.id;
       begunTool ??= turn.atMostOnce[0];
       if (turn.user.id !== id) continue;
+      if (begunTool !== undefined) {
+        const problem = `this would remove an answer in which the tool ${begunTool} has begun, which can't be undone`;
+        throw new AppError('cannot_undo', `${problem}; send a new message instead`);
+      }
       if (last !== undefined && last !== newest) {
         throw new AppError(
           'stale',
           `the newest message is ${show(newest)}, and not ${show(last)}; load the conversation again`,
         );
       }
-      if (begunTool !== undefined) {
-        const problem = `this would remove an answer in which the tool ${begunTool} has begun, which can't be undone`;
-        throw new AppError('cannot_undo', `${problem}; send a new message instead`);
-      }
       return this.history.truncate(position);
     }
   }
 
   async *#readBackwards(before: number): AsyncGenerator<[position: number, turn: Turn]> {
-    for (let end = Math.min(before, this.history.length); end > 0; end -= batchTurns) {
+    for (let end = before; end > 0; end -= batchTurns) {
       const start = Math.max(0, end - batchTurns);
       const turns = await this.history.read(start, end - start);
       for (let index = turns.length - 1; index >= 0; index--) yield [start + index, unpackTurn(turns[index] as Turn)];
@@ -178,4 +192,12 @@ export abstract class Chat<State extends object = object> extends Stored<State> 
       void this.stream(isPlain ? chunk.delta : forPage(chunk));
     };
   }
+}
+
+function resultOf(turn: Turn): { last: string; error?: string } {
+  return { last: (showTurn(turn).at(-1) as UIMessage).id, ...errorOf(turn) };
+}
+
+function errorOf({ error }: Turn): { error?: string } {
+  return error === undefined ? {} : { error };
 }

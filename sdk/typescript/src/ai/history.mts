@@ -1,16 +1,21 @@
 import { type ModelMessage, modelMessageSchema, type Output, type StreamTextResult, type ToolSet } from 'ai';
-import { aWholeNumber, checkOptions, invalid, isObject, show } from '../base/options.js';
+import { aCount, aWholeNumber, checkOptions, invalid, isObject, show } from '../base/options.js';
 import { AppError, codes, NonRetryableError, StateError } from '../errors.js';
 import { currentStep, type Scope, sharedScopeOf, type Task } from '../scope.js';
+import type { KeyState } from '../state/key-state.js';
+import { maxCallItemBytes } from '../state/limits.js';
 import { bindingOf, type Stateful } from '../stateful.js';
-import { requireMethod } from '../stored.js';
+import { ownScopeOf, requireMethod } from '../stored.js';
 import { instanceOfList, StoredList } from '../stored-list.js';
 import { Answer } from './answer.mjs';
 import { type AgentSettings, checkSettings } from './durable.mjs';
+import { foldRecords, noteContinuedTurn, noteNewTurn, type Tail } from './interrupted-turns.mjs';
+import { Note, type TurnRecord } from './note.mjs';
 import { awaitsApproval, decline, declineAbandonedCalls, findOpenCalls } from './open-calls.mjs';
 import { Owner, Run } from './owner.mjs';
+import { answerTooLarge, Room, storedSize } from './room.mjs';
 import { promptOf, shortenTurn } from './shortening.mjs';
-import { extendTurn, newTurn, packTurn, type Turn, unpackTurn } from './turn.mjs';
+import { extendTurn, newTurn, packTurn, showFailure, type Turn, unpackTurn } from './turn.mjs';
 
 export interface HistoryOptions {
   /** The number of stored turns that the model gets. The default is 20. */
@@ -23,7 +28,14 @@ type Prompt = string | ModelMessage | readonly ModelMessage[];
 /** Result is a result of generateText, streamText or a ToolLoopAgent. */
 interface Result {
   readonly responseMessages: readonly ModelMessage[] | PromiseLike<readonly ModelMessage[]>;
+  readonly finishReason?: string | PromiseLike<string>;
 }
+
+/** An interrupted turn must leave room for the turn of the call that stores it. */
+const maxInterruptedBytes = maxCallItemBytes - (64 << 10);
+
+/** The finish reasons of a response that the model has ended itself. */
+const wholeReasons = ['stop', 'tool-calls', 'length', 'content-filter'];
 
 type ResultOf<Settings> = StreamTextResult<
   Settings extends { tools: infer Tools extends ToolSet } ? Tools : ToolSet,
@@ -36,9 +48,14 @@ type ResultOf<Settings> = StreamTextResult<
 /**
  * History is a stored list with one item for each turn of a conversation. Declare it as a field of a Stored class:
  * `history = new History()`. Its own methods find the call through the instance, so they also work in a shared queue.
+ *
+ * If a call has failed or was cancelled after an approved tool had begun, the next call stores the turn with the tool's outcome.
+ * Until then, `length` and `for await` have the older turns.
  */
 export class History extends StoredList<Turn> {
   readonly #recent: number;
+  /** All reads of one shared call see the same interrupted turns. */
+  readonly #sharedTails = new WeakMap<Scope, Promise<Tail>>();
 
   constructor(options: HistoryOptions = {}) {
     super();
@@ -69,12 +86,14 @@ export class History extends StoredList<Turn> {
         const problem = `the last turn also waits for the call ${show(toolCallId)} of the tool ${toolName}`;
         throw new AppError('not_waiting', `${problem}; answer all waiting calls together`);
       }
+      this._prepareRun(run, { ...draft, turn });
       const answer = new Answer(run, settings, turn, (chunk) => {
         if (chunk.type === 'text-delta') void instance.stream(chunk.delta);
       });
       const ending = await answer.generate(await this._messagesBefore(draft.position));
-      storeTurn(this, owner, { ...draft, turn: ending.turn });
-      if (ending.failure) throw ending.failure.error;
+      const stored = storeTurn(this, owner, { ...draft, turn: ending.turn });
+      const failure = ending.failure ?? stored.failure;
+      if (failure) throw failure.error;
       return ending.result as never;
     });
   }
@@ -86,13 +105,18 @@ export class History extends StoredList<Turn> {
   async messages(): Promise<ModelMessage[]> {
     const binding = bindingOf(this.#instance);
     const scope = sharedScopeOf(binding) ?? binding.scope;
-    const turns = await (scope ? scope.run(() => this.last(this.#recent)) : this.last(this.#recent));
+    const read = async () => {
+      const turns = await this.last(this.#recent);
+      if (scope && canChange(this.#instance)) this.#watchApprovals(scope, turns.at(-1));
+      return turns;
+    };
+    const turns = await (scope ? scope.run(read) : read());
     return joinTurns(turns.slice(0, -1)).concat(turns.slice(-1).flatMap((turn) => promptOf(unpackTurn(turn))));
   }
 
   /**
    * Stores one turn, as in `await history.add(prompt, result)`. A string is a user's message. If the first message is a tool
-   * message, it continues the last turn.
+   * message, it continues the last turn. A turn that is too large is stored shortened, and then an AppError is thrown.
    */
   async add(...items: (Prompt | Result)[]): Promise<void> {
     const owner = ownerOf(this.#instance);
@@ -103,10 +127,127 @@ export class History extends StoredList<Turn> {
       typeof list === 'string' ? toMessages('', list) : list,
     );
     const messages = toMessages('history.add', given);
+    const last = items.at(-1);
+    const reason = isObject(last) && 'responseMessages' in last ? await (last as Result).finishReason : undefined;
+    const isCutOff = reason === undefined ? undefined : !wholeReasons.includes(reason);
     await owner.call.run(async () => {
       const draft = await beginTurn(this, owner, messages);
-      storeTurn(this, owner, { ...draft, turn: extendTurn(draft.turn, declineAbandonedCalls(messages)) });
+      const turn = { ...extendTurn(draft.turn, declineAbandonedCalls(messages)), isCutOff, error: undefined };
+      const { failure } = storeTurn(this, owner, { ...draft, turn });
+      if (failure) throw failure.error;
     });
+  }
+
+  override last(n: number): Promise<Turn[]> {
+    if (!this.#notedScope || !aCount.accepts(n)) return super.last(n);
+    return this._length().then((length) => this.read(Math.max(0, length - n), n));
+  }
+
+  override read(start: number, limit: number): Promise<Turn[]> {
+    if (!this.#notedScope || !aCount.accepts(start) || !aCount.accepts(limit)) return super.read(start, limit);
+    return this.#tail().then(async (tail) => {
+      const stored = await super.read(start, Math.max(0, Math.min(limit, tail.start - start)));
+      const folded = tail.turns.slice(Math.max(0, start - tail.start), Math.max(0, start + limit - tail.start));
+      return [...stored, ...folded.map(packTurn)];
+    });
+  }
+
+  override pop(): Promise<Turn | undefined> {
+    return this.#notedScope ? this.#tail().then(() => super.pop()) : super.pop();
+  }
+
+  /** @internal Returns the number of turns with the interrupted ones. In a method, it stores these turns first. */
+  async _length(): Promise<number> {
+    const { start, turns } = await this.#tail();
+    return start + turns.length;
+  }
+
+  /** @internal Makes a run count the size of its turn, and note its tools. It throws if the turn is already too large. */
+  _prepareRun(run: Run, { turn, position, previous, base }: Draft): void {
+    const [{ scope }, name] = [run.owner, this.#name];
+    const changes = (scope.state as KeyState).changeLists();
+    run.room = new Room(turn, !!previous, (bytes) => changes.checkRoom(name, bytes));
+    const note = Note.of(scope);
+    if (previous) {
+      const last = unpackTurn(previous);
+      run.note = noteContinuedTurn(note, name, position, last, turn.messages.slice(last.messages.length));
+    } else if (base !== undefined) {
+      run.note = noteNewTurn(note, name, base, position, turn);
+    }
+  }
+
+  /** @internal Returns the recent turn that has an answer with this ID. */
+  async _findRecent(answerId: string): Promise<Turn | undefined> {
+    return (await this.last(this.#recent)).map(unpackTurn).find(({ answer }) => answer.id === answerId);
+  }
+
+  /** The scope of the calling code, if its key has a note. */
+  get #notedScope(): Scope | undefined {
+    const instance = instanceOfList(this);
+    const scope = instance && (ownScopeOf(instance) ?? sharedScopeOf(bindingOf(instance)));
+    return scope?.task?.note ? scope : undefined;
+  }
+
+  /** tail returns the interrupted turns that the calling code can't store. */
+  async #tail(): Promise<Tail> {
+    const [scope, instance] = [this.#notedScope, this.#instance];
+    if (scope?.shared) {
+      // The call that is running will store its turn itself.
+      const running = bindingOf(instance).scope?.task;
+      const records = Note.of(scope).interrupted.filter(({ callId }) => callId !== (running?.callId ?? running?.runId));
+      const tail = this.#sharedTails.get(scope) ?? this.#fold(records);
+      this.#sharedTails.set(scope, tail);
+      return tail;
+    }
+    if (scope) {
+      const note = Note.of(scope);
+      if (!note.folding && !canChange(instance)) return this.#fold(note.interrupted);
+      note.folding ??= this.#storeInterrupted(note);
+      await note.folding;
+    }
+    return { start: this.length, turns: [] };
+  }
+
+  async #fold(records: readonly TurnRecord[]): Promise<Tail> {
+    const own = records.filter(({ list }) => list === this.#name);
+    const { length } = this;
+    const [last] = own.length > 0 ? await super.last(1) : [];
+    return foldRecords(own, length, last && unpackTurn(last));
+  }
+
+  /** storeInterrupted handles all histories of the key, because this call's commit deletes the whole note. */
+  async #storeInterrupted(note: Note): Promise<void> {
+    if (note.interrupted.length === 0) return;
+    for (const name of new Set(note.interrupted.map(({ list }) => list))) {
+      const history: unknown = Reflect.get(this.#instance, name);
+      if (history instanceof History) await history.#storeRecords(note.interrupted);
+    }
+    await note.save();
+  }
+
+  async #storeRecords(records: readonly TurnRecord[]): Promise<void> {
+    const { start, turns } = await this.#fold(records);
+    if (turns.length > 0) this.truncate(start);
+    for (const turn of turns) appendTurn(this, turn, storedSize(turn) > maxInterruptedBytes);
+  }
+
+  /** watchApprovals lets an agent with `durable` note the tools that the last turn waits for. */
+  #watchApprovals(scope: Scope, stored: Turn | undefined): void {
+    const last = stored && unpackTurn(stored);
+    const waiting = findOpenCalls(last?.messages ?? []).filter(awaitsApproval);
+    if (!last || waiting.length === 0) return;
+    const [owner, note] = [Owner.of(scope), Note.of(scope)];
+    const turnNote = noteContinuedTurn(note, this.#name, this.length - 1, last, []);
+    for (const { approvalId } of waiting) owner.waitingTurns.set(approvalId as string, turnNote);
+    // A method that catches the agent's error returns without adding the turn, and its commit deletes the note.
+    owner.afterRuns.set(this, () => scope.run(() => this.#storeRecords(note.own)));
+  }
+
+  get #name(): string {
+    const fields = Object.entries(Object.getOwnPropertyDescriptors(this.#instance));
+    // The field of a list has a getter and a setter, and isn't enumerable.
+    const [name] = fields.find(([, field]) => !field.enumerable && field.get?.call(this.#instance) === this) ?? [];
+    return name as string;
   }
 
   /** @internal Returns the messages of the recent turns before a position. */
@@ -130,22 +271,32 @@ export interface Draft {
   readonly position: number;
   /** The stored item at this position, if the turn continues it. */
   readonly previous?: Turn | undefined;
+  /** The result of markOf before a new turn. With it, the turn is stored even if its call is interrupted after a payment. */
+  readonly base?: string;
+}
+
+interface StoredTurn {
+  readonly turn: Turn;
+  readonly failure?: { error: unknown };
 }
 
 /** ownerOf returns the running method of an instance. It throws if the calling code may not change a list. */
 export function ownerOf(instance: Stateful): Owner {
+  if (!canChange(instance)) requireMethod(instance, 'change a History');
+  return Owner.of(bindingOf(instance).scope as Scope);
+}
+
+function canChange(instance: Stateful): boolean {
   const binding = bindingOf(instance);
   const { scope } = binding;
-  const isRefused = !scope || scope.isHook || sharedScopeOf(binding) || currentStep()?.scope === scope;
-  if (isRefused) requireMethod(instance, 'change a History');
-  return Owner.of(scope as Scope);
+  return !!scope && !scope.isHook && !sharedScopeOf(binding) && currentStep()?.scope !== scope;
 }
 
 /**
- * storeTurn appends a turn, or replaces the last one. It shortens a turn that is too large, because a failed call would
- * forget its payments. It returns the stored turn.
+ * storeTurn appends a turn, or replaces the last one, and returns the stored turn. If the turn is too large after all, it
+ * stores a shortened turn, which keeps the payments, and also returns a failure.
  */
-export function storeTurn(history: History, owner: Owner, { turn, position, previous }: Draft): Turn {
+export function storeTurn(history: History, owner: Owner, { turn, position, previous }: Draft): StoredTurn {
   const ids = turn.messages.flatMap(({ content }) =>
     typeof content === 'string' ? [] : content.flatMap((part) => (part.type === 'tool-call' ? part.toolCallId : [])),
   );
@@ -155,14 +306,23 @@ export function storeTurn(history: History, owner: Owner, { turn, position, prev
     throw new NonRetryableError("the History has changed while its last turn was continued; don't do both in parallel");
   }
   if (previous) history.truncate(position);
-  const error = tryToAppend(history, whole);
-  if (!error) return whole;
-  const shortened = shortenTurn(whole).find((short) => !tryToAppend(history, short));
-  if (shortened) {
-    owner.scope.warn(`the turn is stored in a shortened form: ${error.message}`);
-    return shortened;
+  try {
+    const stored = appendTurn(history, whole);
+    return stored === whole ? { turn: whole } : { turn: stored, failure: { error: answerTooLarge() } };
+  } catch (error) {
+    if (previous) history.append(previous); // the method can catch the error
+    throw error;
   }
-  if (previous) history.append(previous); // the method can catch the error
+}
+
+/** appendTurn returns the stored turn, which is shortened if the whole turn doesn't fit. */
+function appendTurn(history: History, turn: Turn, mustShorten = false): Turn {
+  let error = mustShorten ? undefined : tryToAppend(history, turn);
+  if (!mustShorten && !error) return turn;
+  for (const short of shortenTurn({ ...turn, error: turn.error ?? showFailure(answerTooLarge()) })) {
+    error = tryToAppend(history, short);
+    if (!error) return short;
+  }
   throw error;
 }
 
@@ -177,7 +337,7 @@ function tryToAppend(history: History, turn: Turn): StateError | undefined {
 }
 
 async function beginTurn(history: History, owner: Owner, messages: readonly ModelMessage[]): Promise<Draft> {
-  const { length } = history;
+  const length = await history._length();
   if (messages[0]?.role !== 'tool') {
     return { turn: newTurn(owner), position: length };
   }

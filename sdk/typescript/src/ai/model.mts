@@ -1,12 +1,16 @@
 import { gateway, type LanguageModel, type ModelMessage, wrapLanguageModel } from 'ai';
 import { show } from '../base/options.js';
-import { messageOf } from '../errors.js';
+import { isError, messageOf } from '../errors.js';
 import { Channel, streamOf } from './channel.mjs';
+import { decodeError, encodeError } from './error-copies.mjs';
 import { follow, isTimeout, type Run } from './owner.mjs';
-import { decodeError, encodeError, pack, unpack } from './packing.mjs';
+import { pack, unpack } from './packing.mjs';
 import { checkOrder, checkQuestion, hashQuestion } from './questions.mjs';
+import { answerTooLarge, ResponseSize } from './room.mjs';
 
 // Each request to a model is one step. A request that fails has no result, so a retry of the AI SDK takes its place.
+// An error that no such retry follows has ended the run. It isn't kept, so that a retry of the call asks the model again.
+const requestOptions = { retry: true, independent: true };
 
 type Model = ReturnType<typeof wrapLanguageModel>;
 type Params = Parameters<Model['doStream']>[0];
@@ -72,7 +76,7 @@ interface ModelFailure {
 }
 
 /** Item is the stored form of a part. A string continues the latest delta, and 0 stands for a part that isn't stored. */
-type Item = string | 0 | Part | { type: 'opened'; question: string } | { type: 'stopped' };
+type Item = string | 0 | Part | { type: 'opened'; question: string } | { type: 'stopped' } | { type: 'too-large' };
 
 /** Answer is the stored result of doGenerate. */
 type Answer = { question: string } & ({ result: Generated } | { stopped: 'run' | 'library' });
@@ -86,8 +90,8 @@ class ModelRequest {
   #isStopped = false;
   readonly #question: string;
   readonly #callIds = new Set<string>();
-  /** The model's own error, if the request has failed in this attempt. */
-  #failure: { error: unknown } | undefined;
+  /** The stack of the model's own error, if the request has failed in this attempt. */
+  #stack: string | undefined;
 
   constructor(
     private readonly run: Run,
@@ -123,12 +127,13 @@ class ModelRequest {
       }
     };
     const stored = await owner.call
-      .step(this.run.nameStep('model'), async () => pack(await ask()))
+      .step(this.run.nameStep('model'), async () => pack(await ask()), requestOptions)
       .catch((error: unknown) => {
         throw isModelFailure(error) ? this.#errorOf(error) : error;
       });
     const answer = unpack<Answer>(stored);
     checkQuestion(this.run, answer.question);
+    this.run.responses++;
     if ('result' in answer) {
       const response = { ...live?.response, ...answer.result.response };
       return { ...answer.result, ...(live?.request && { request: live.request }), response };
@@ -168,20 +173,30 @@ class ModelRequest {
   /** readStep passes on the parts of the answer. Parts that make a tool or a page act wait until the answer is stored. */
   async #readStep(live: Live, open: () => void, parts: Channel<Part>): Promise<void> {
     const held: Part[] = [];
+    const size = new ResponseSize();
     const heldCalls = new Set<string>();
     const missingEnds = new Map<string, Part>();
     let delta: Delta | undefined;
     let isStopped = false;
     await checkOrder(this.run);
-    for await (const stored of this.run.owner.call.yieldingStep(this.run.nameStep('model'), () => this.#ask(live))) {
+    const { owner, room } = this.run;
+    for await (const stored of owner.call.yieldingStep(
+      this.run.nameStep('model'),
+      () => this.#ask(live),
+      requestOptions,
+    )) {
       const item = unpack<Item>(stored);
       const part = typeof item === 'string' ? { ...(delta as Delta), delta: item } : item || live.parts.shift();
       if (!part) continue;
+      if (room && item) size.add(part);
       if (part.type === 'opened') {
         checkQuestion(this.run, part.question);
         open();
       } else if (part.type === 'stopped') {
         isStopped = true;
+      } else if (part.type === 'too-large') {
+        isStopped = true;
+        this.run.failure ??= { error: answerTooLarge() };
       } else if (part.type === 'tool-call' && !part.providerExecuted) {
         heldCalls.add(part.toolCallId);
         held.push(part);
@@ -200,6 +215,8 @@ class ModelRequest {
         parts.push(part);
       }
     }
+    this.run.responses++;
+    room?.take(size.bytes);
     const last = isStopped ? [...missingEnds.values(), { type: 'finish' as const, ...stoppedEnd }] : held;
     for (const part of last) parts.push(part);
   }
@@ -210,6 +227,7 @@ class ModelRequest {
     const opened = { type: 'opened', question: this.#question };
     let reader: ReadableStreamDefaultReader<Part> | undefined;
     let [isPart, latestDelta] = [false, ''];
+    const [size, { room }] = [new ResponseSize(), this.run];
     try {
       const { stream, ...metadata } = await this.#wait(() =>
         this.model.doStream({ ...this.params, abortSignal: this.#abort.signal }),
@@ -228,7 +246,14 @@ class ModelRequest {
         if (part.type === 'raw' || part.type === 'ping') {
           live.parts.push(part);
           yield 0;
-        } else if ('delta' in part) {
+          continue;
+        }
+        if (room) size.add(part);
+        if (room && !room.fits(size.bytes)) {
+          yield { type: 'too-large' };
+          return this.#abort.abort(answerTooLarge());
+        }
+        if ('delta' in part) {
           const rest = JSON.stringify({ ...part, delta: undefined });
           yield pack(rest === latestDelta ? part.delta : part);
           latestDelta = rest;
@@ -276,14 +301,18 @@ class ModelRequest {
 
   #toStepError(error: unknown, isPart: boolean): Error {
     this.run.owner.signal.throwIfAborted();
-    this.#failure = { error };
+    this.#stack = isError(error) ? error.stack : undefined;
     const failure: ModelFailure = { modelError: encodeError(error), isPart };
-    return Object.assign(new Error(messageOf(error).slice(0, 1000)), failure);
+    const stepError = Object.assign(new Error(messageOf(error).slice(0, 1000)), failure);
+    if (this.#stack) stepError.stack = this.#stack; // for the worker's log
+    return stepError;
   }
 
   #errorOf({ modelError }: ModelFailure): unknown {
     this.run.awaitsRetry = true;
-    return this.#failure ? this.#failure.error : decodeError(modelError);
+    const error = decodeError(modelError);
+    if (this.#stack && isError(error)) error.stack = this.#stack;
+    return error;
   }
 
   /** checkCallId fails the request if two calls have one ID, because results and approvals would be mixed up. */

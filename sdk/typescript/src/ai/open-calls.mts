@@ -1,4 +1,4 @@
-import type { ModelMessage, ToolCallPart, ToolContent, ToolResultPart } from 'ai';
+import type { ModelMessage, ToolApprovalResponse, ToolCallPart, ToolContent, ToolResultPart } from 'ai';
 
 // Providers refuse a conversation in which a tool call has no result. These functions find and close such calls.
 
@@ -11,6 +11,7 @@ export interface OpenCall {
 }
 
 export const declinedText = 'The user has sent a new message instead of answering.';
+export const notRunText = "The tool hasn't run, because the answer has ended early.";
 export const unknownOutcomeText = 'The outcome is unknown: the tool may have taken effect. Do not repeat this call.';
 
 /** adviseOnUnknownOutcome returns the advice for the model and the user about a step that may have had its effect. */
@@ -35,6 +36,11 @@ export function findOpenCalls(messages: readonly ModelMessage[]): OpenCall[] {
     }
   }
   return [...open.values()];
+}
+
+/** decisionsIn returns the responses to approval requests in a message. */
+export function decisionsIn(message: ModelMessage | undefined): ToolApprovalResponse[] {
+  return message?.role === 'tool' ? message.content.filter((part) => part.type === 'tool-approval-response') : [];
 }
 
 export function awaitsApproval({ approvalId, approved }: OpenCall): boolean {

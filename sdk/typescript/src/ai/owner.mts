@@ -1,5 +1,8 @@
+import { reasonOf } from '../errors.js';
 import { type CurrentCall, currentCall } from '../instances/current-call.js';
 import { placeOfSteps, type Scope, StepScope, type Task } from '../scope.js';
+import type { TurnNote } from './note.mjs';
+import type { Room } from './room.mjs';
 
 const owners = new WeakMap<Scope | StepScope, Owner>();
 
@@ -14,6 +17,12 @@ export class Owner {
   /** The number of turns that have begun. */
   turns = 0;
   readonly runs: Run[] = [];
+  /** Maps the ID of an approval that a History waits for to the note of its turn. */
+  readonly waitingTurns = new Map<string, TurnNote>();
+  /** In a tool's step, it records that an at-most-once tool of a sub-agent begins. */
+  beforeOnce: ((name: string) => Promise<void>) | undefined;
+  /** Has a function for each History that must be updated after the method has returned and its runs have ended. */
+  readonly afterRuns = new Map<object, () => Promise<void>>();
   #hasReturned = false;
 
   /** ambient returns the owner of the calling code, or undefined if that code can't take steps. */
@@ -34,7 +43,7 @@ export class Owner {
     this.scope = place instanceof StepScope ? place.scope : place;
     this.signal = (this.scope.task as Task).signal;
     // A reader can leave the AI SDK's stream, or abort it, while a step runs. Nothing else would wait for that step.
-    place.afterReturn = () => this.endRuns();
+    place.afterReturn = () => this.#finish();
   }
 
   /** addRun returns the number of a new run, from 1. A later attempt finds the steps of a run by this number. */
@@ -46,6 +55,21 @@ export class Owner {
   async endRuns(): Promise<void> {
     this.#hasReturned = true;
     await Promise.all(this.runs.map((run) => run.end()));
+  }
+
+  async #finish(): Promise<void> {
+    await this.endRuns();
+    for (const update of this.afterRuns.values()) {
+      await update().catch((error: unknown) => {
+        if (!this.signal.aborted)
+          this.scope.warn(`an approved tool has run, but its turn can't be stored: ${reasonOf(error)}`);
+      });
+    }
+  }
+
+  /** announceOnce informs the tools whose steps contain this owner that an at-most-once tool is about to begin. */
+  async announceOnce(name: string): Promise<void> {
+    if (this.place instanceof StepScope) for (const step of this.place.chain) await Owner.of(step).beforeOnce?.(name);
   }
 
   /** noteBegunOnce also informs the outer steps, so that a tool's step can store the names from its sub-agents. */
@@ -68,6 +92,8 @@ export class Run {
   /** The tool calls that have ended since the latest request began, by ID. */
   readonly outcomes = new Map<string, ToolOutcome>();
   hasBegun = false;
+  /** The number of the model's responses so far. Failed requests don't count, so it is the same in each attempt. */
+  responses = 0;
   /** The result of hashQuestion, from the first request on. */
   question: string | undefined;
   /** True if a stored answer of this run belongs to another question. */
@@ -78,6 +104,12 @@ export class Run {
   awaitsRetry = false;
   /** Makes a broken stream end with an error part, after which the AI SDK keeps the answer so far. */
   keepsBrokenAnswer = false;
+  /** Counts the size of the run's turn, if a History will store it. */
+  room: Room | undefined;
+  /** Records the tools that must not run again, for the case that the run's turn is never stored. */
+  note: TurnNote | undefined;
+  /** Maps the name of a tool's step to the number of its uses that were interrupted. */
+  readonly interruptions = new Map<string, number>();
   readonly number: number;
   readonly #end = new AbortController();
   readonly #running = new Set<Promise<unknown>>();

@@ -1,6 +1,5 @@
 import { types } from 'node:util';
 import { bytesKey } from '../base/values.js';
-import { AppError, isError, messageOf } from '../errors.js';
 
 // Steps and lists store only exact JSON and bytes. The AI SDK's values also have Dates, URLs, undefined and halves of
 // characters, so these are stored as {"$ai": KIND, "value": ...}.
@@ -63,53 +62,4 @@ export function forPage<T>(value: T): T {
 
 export function hasHalf(text: string): boolean {
   return /\p{Cs}/u.test(text);
-}
-
-const maxMessageLength = 16 << 10;
-const maxMemberLength = 2 << 10;
-const maxMembers = 16;
-
-interface ErrorCopy {
-  readonly name: string;
-  readonly message: string;
-  readonly isAppError: boolean;
-  readonly members: Record<string, unknown>;
-  /** The names of the registered symbols that are true. Checks such as `APICallError.isInstance` look for them. */
-  readonly marks: string[];
-}
-
-/**
- * encodeError returns the JSON of a thrown value. Of an error's members, it keeps only strings, numbers and booleans,
- * because objects such as a request have API keys.
- */
-export function encodeError(error: unknown): string {
-  if (!isError(error)) {
-    try {
-      return JSON.stringify({ thrown: error });
-    } catch {
-      return JSON.stringify({ thrown: "a value that isn't JSON was thrown" });
-    }
-  }
-  const isSmall = (value: unknown) =>
-    typeof value === 'string' ? value.length <= maxMemberLength : ['number', 'boolean'].includes(typeof value);
-  const members = Object.entries(error).filter(([, value]) => isSmall(value));
-  const copy: ErrorCopy = {
-    name: String(error.name),
-    message: messageOf(error).slice(0, maxMessageLength),
-    isAppError: error instanceof AppError,
-    members: Object.fromEntries(members.slice(0, maxMembers)),
-    marks: Object.getOwnPropertySymbols(error).flatMap((mark) =>
-      Reflect.get(error, mark) === true ? (Symbol.keyFor(mark) ?? []) : [],
-    ),
-  };
-  return JSON.stringify(copy);
-}
-
-/** decodeError returns a copy of the value that encodeError has got. */
-export function decodeError(json: string): unknown {
-  const copy: ErrorCopy | { thrown?: unknown } = JSON.parse(json);
-  if (!('message' in copy)) return copy.thrown;
-  const { name, message, members, marks } = copy;
-  const error = copy.isAppError ? new AppError(String(members.code), message) : new Error(message);
-  return Object.assign(error, members, { name }, Object.fromEntries(marks.map((mark) => [Symbol.for(mark), true])));
 }

@@ -1,4 +1,5 @@
 import type { ModelMessage } from 'ai';
+import { mendResponses } from './cut-off.mjs';
 import { findOpenCalls, resultFor } from './open-calls.mjs';
 import { pack } from './packing.mjs';
 import { extendTurn, type Turn } from './turn.mjs';
@@ -12,10 +13,10 @@ const maxPartBytes = 8 << 10;
  * promptOf returns the messages of a stored turn for a later request. It shortens the messages that the model hasn't
  * answered, because a file or a text that the provider refuses would otherwise fail each later turn.
  */
-export function promptOf({ messages, isUnanswered }: Turn): ModelMessage[] {
-  if (!isUnanswered) return messages;
+export function promptOf({ messages, isUnanswered, isCutOff }: Turn): ModelMessage[] {
   const start = messages.map(({ role }) => role).lastIndexOf('assistant') + 1;
-  return [...messages.slice(0, start), ...messages.slice(start).map(shortenMessage)];
+  const rest = messages.slice(start);
+  return mendResponses([...messages.slice(0, start), ...(isUnanswered ? rest.map(shortenMessage) : rest)], isCutOff);
 }
 
 /** shortenTurn returns two replacements for a turn that can't be stored: one with short parts, and one with only a note. */

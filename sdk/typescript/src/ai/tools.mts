@@ -2,11 +2,25 @@ import type { ModelMessage, Tool, ToolExecutionOptions } from 'ai';
 import { invalid, isObject, show } from '../base/options.js';
 import { AppError, isError, NonRetryableError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { currentStep, type StepScope } from '../scope.js';
-import { wrapApproval } from './approvals.mjs';
+import { findApproval, wrapApproval } from './approvals.mjs';
 import { Channel } from './channel.mjs';
-import { adviseOnUnknownOutcome } from './open-calls.mjs';
+import { decodeError, encodeError } from './error-copies.mjs';
+import type { ToolRecord } from './note.mjs';
+import { adviseOnUnknownOutcome, decisionsIn, unknownOutcomeText } from './open-calls.mjs';
 import { follow, isTimeout, Owner, type Run, type ToolOutcome } from './owner.mjs';
-import { decodeError, encodeError, pack, unpack } from './packing.mjs';
+import { pack, unpack } from './packing.mjs';
+import { answerTooLarge, resultTooLargeText, storedSize } from './room.mjs';
+import { describeOutcome } from './tool-results.mjs';
+
+declare module 'ai' {
+  interface ToolExecutionOptions<CONTEXT> {
+    /**
+     * The ID of the tool's step, for a service's idempotency key. It is the same in each attempt, and it is missing only
+     * if the agent runs without Limpet. Reading it in a tool with `withoutStep` throws.
+     */
+    readonly stepId?: string;
+  }
+}
 
 type Mode = 'atMostOnce' | 'withoutStep';
 type Options = ToolExecutionOptions<unknown>;
@@ -88,7 +102,7 @@ export function wrapTool(
     const run = findRun(options);
     if (!run) return original(input, options);
     const results = isGenerator ? new Channel<unknown>() : undefined;
-    const call = new ToolCall(run, name, options, (own) => original(input, own), results);
+    const call = new ToolCall(run, name, tool, input, options, (own) => original(input, own), results);
     const calling = run.track(call.execute(modeOf(tool)));
     return results ? results.read(calling) : calling;
   };
@@ -101,10 +115,18 @@ type StoredOutcome = ({ output: unknown } | { error: string }) & { once?: string
 class ToolCall {
   #hasYielded = false;
   #stack: string | undefined;
+  /** The approval that has let this call run. */
+  #approvalId: string | undefined;
+  #stepId: string | undefined;
+  #responseNumber = 0;
+  /** The names of the at-most-once tools that this call has begun. */
+  readonly #once = new Set<string>();
 
   constructor(
     private readonly run: Run,
     private readonly name: string,
+    private readonly tool: Tool,
+    private readonly input: unknown,
     private readonly options: Options,
     private readonly fn: (options: Options) => unknown,
     /** Gets the preliminary results. Only the last result is stored, because each one usually repeats the earlier ones. */
@@ -114,9 +136,12 @@ class ToolCall {
   async execute(mode: Mode | undefined): Promise<unknown> {
     const { owner, outcomes } = this.run;
     if (this.run.ended.aborted) throw new Error("the tool hasn't run, because its run has ended");
+    this.#responseNumber = this.run.responses;
     let outcome: ToolOutcome;
     try {
+      this.#useApproval();
       outcome = mode === 'withoutStep' ? await this.#executeDirectly() : await this.#executeStep(mode === 'atMostOnce');
+      outcome = await this.#addToTurn(outcome);
     } catch (error) {
       this.run.failure ??= { error };
       if (!owner.signal.aborted) owner.scope.warn(`the run ends at the tool ${show(this.name)}: ${reasonOf(error)}`);
@@ -128,8 +153,58 @@ class ToolCall {
     return outcome.output;
   }
 
+  #useApproval(): void {
+    const { messages, toolCallId } = this.options;
+    this.#approvalId = findApproval(messages, toolCallId);
+    if (this.#approvalId === undefined) return;
+    this.run.note ??= this.run.owner.waitingTurns.get(this.#approvalId);
+    this.run.note?.addDecisions(decisionsIn(messages.at(-1)));
+  }
+
+  /** The call's record for the note. It is undefined if the call may run again. */
+  get #record(): ToolRecord | undefined {
+    const { toolCallId } = this.options;
+    const isStored = this.#approvalId !== undefined;
+    if (!isStored && this.#once.size === 0) return undefined;
+    const { name: toolName, input } = this;
+    const key = this.#approvalId ?? `${this.run.number} ${this.#responseNumber} ${toolCallId}`;
+    const stepId = this.#stepId;
+    return {
+      key,
+      toolCallId,
+      toolName,
+      isStored,
+      once: [...this.#once],
+      ...(stepId && { stepId }),
+      ...(!isStored && { input }),
+    };
+  }
+
+  async #noteBegin(onceName?: string): Promise<void> {
+    if (onceName !== undefined) this.#once.add(onceName);
+    const record = this.#record;
+    if (record) await this.run.note?.begin(record);
+  }
+
+  /** addToTurn notes an outcome, and counts its size. It returns an error in place of an outcome that doesn't fit. */
+  async #addToTurn(outcome: ToolOutcome): Promise<ToolOutcome> {
+    const { note, room } = this.run;
+    const record = note && this.#record;
+    if (!record && !room) return outcome;
+    const described = await describeOutcome(this.tool as never, this.options.toolCallId, this.input, outcome);
+    const bytes = described ? storedSize(described) * (described.shown ? 1 : 2) : 0;
+    const fits = room?.fits(bytes) ?? true;
+    if (fits) room?.take(bytes);
+    if (record) await note.end({ ...record, outcome: described });
+    if (fits) return outcome;
+    this.run.failure ??= { error: answerTooLarge() };
+    if ('output' in outcome) return { error: new AppError('too_large', resultTooLargeText) };
+    return { error: new AppError('too_large', unknownOutcomeText) };
+  }
+
   async #executeDirectly(): Promise<ToolOutcome> {
     const { owner } = this.run;
+    await this.#noteBegin();
     const before = owner.place.atMostOnceSteps;
     try {
       return { output: await owner.call.run(() => this.#call((result) => result)) };
@@ -137,28 +212,40 @@ class ToolCall {
       return { error: this.#toToolError(error) };
     } finally {
       // The step can also belong to a parallel tool, which is in the same turn.
-      if (owner.place.atMostOnceSteps > before) owner.noteBegunOnce(this.options.toolCallId, [this.name]);
+      if (owner.place.atMostOnceSteps > before) this.#addOnce([this.name]);
     }
+  }
+
+  #addOnce(names: readonly string[]): void {
+    for (const name of names) this.#once.add(name);
+    this.run.owner.noteBegunOnce(this.options.toolCallId, names);
   }
 
   async #executeStep(atMostOnce: boolean): Promise<ToolOutcome> {
     const { owner } = this.run;
     const { toolCallId } = this.options;
-    if (atMostOnce) owner.noteBegunOnce(toolCallId, [this.name]);
+    if (atMostOnce) this.#addOnce([this.name]);
+    // The name of an interrupted step can't be used again, but some models use the ID of a tool call again.
+    const firstName = `tool ${this.name} ${toolCallId}`;
+    const interruptions = this.run.interruptions.get(firstName) ?? 0;
+    const name = this.run.nameStep(interruptions > 0 ? `(after ${interruptions} unknown) ${firstName}` : firstName);
+    // The step fails only with an error of Limpet, which ends the run.
+    const options = atMostOnce ? { atMostOnce } : { independent: true };
     let stored: StoredOutcome;
     try {
-      const name = this.run.nameStep(`tool ${this.name} ${toolCallId}`);
-      stored = (await owner.call.step(name, (): Promise<unknown> => this.#callInStep(atMostOnce), {
-        atMostOnce,
-      })) as StoredOutcome;
+      const calling = owner.call.step(name, (): Promise<unknown> => this.#callInStep(atMostOnce), options);
+      stored = (await calling) as StoredOutcome;
     } catch (error) {
-      if (error instanceof StepInterrupted) return { error: this.#toToolError(error) };
+      if (error instanceof StepInterrupted) {
+        this.run.interruptions.set(firstName, interruptions + 1);
+        return { error: this.#toToolError(error) };
+      }
       if (error instanceof StateError && error.code === 'limpet.bad_state') {
         error.message += '. A tool that changes the state needs withoutStep';
       }
       throw error;
     }
-    owner.noteBegunOnce(toolCallId, stored.once ?? []);
+    this.#addOnce(stored.once ?? []);
     if (!('error' in stored)) return { output: unpack(stored.output) };
     const error = decodeError(stored.error);
     if (this.#stack && isError(error)) error.stack = this.#stack;
@@ -169,6 +256,10 @@ class ToolCall {
     const step = currentStep() as StepScope;
     const inner = Owner.of(step);
     if (atMostOnce) onceSteps.add(step);
+    this.#stepId = step.id;
+    inner.beforeOnce = (name) => this.#noteBegin(name);
+    if (atMostOnce) await this.run.owner.announceOnce(this.name);
+    await this.#noteBegin();
     let outcome: StoredOutcome;
     try {
       outcome = { output: packOrKeep(await this.#call((result) => unpack(pack(result)))) };
@@ -182,7 +273,7 @@ class ToolCall {
     await inner.endRuns();
     const once = [...new Set([...inner.begunOnce.values()].flat())];
     if (once.length === 0 && step.atMostOnceSteps > 0) once.push(this.name);
-    this.run.owner.noteBegunOnce(this.options.toolCallId, once);
+    this.#addOnce(once);
     return once.length > 0 ? { ...outcome, once } : outcome;
   }
 
@@ -194,7 +285,9 @@ class ToolCall {
       if (signal.aborted || isTimeout(aborted)) abort.abort(aborted.reason);
     });
     try {
-      const result = this.fn({ ...this.options, abortSignal: abort.signal });
+      const options = { ...this.options, abortSignal: abort.signal };
+      const stepId = this.#stepId ? { value: this.#stepId, enumerable: true } : { get: () => refuseStepId(this.name) };
+      const result = this.fn(Object.defineProperty(options, 'stepId', stepId));
       if (!(Symbol.asyncIterator in Object(result))) return await result;
       let last: unknown;
       for await (last of result as AsyncIterable<unknown>) {
@@ -216,6 +309,13 @@ class ToolCall {
     owner.scope.warn(`the outcome of the tool ${show(this.name)} is unknown: ${error.message}`);
     return new AppError('outcome_unknown', adviseOnUnknownOutcome(error.stepId));
   }
+}
+
+function refuseStepId(toolName: string): never {
+  throw new StateError(
+    `the tool ${show(toolName)} has withoutStep, so it has no stepId; take a step in it, as in ` +
+      "currentCall().step('pay', ({ id }) => pay(id))",
+  );
 }
 
 /** addAdvice returns a copy of a thrown value, whose message says that the tool may have taken effect. */

@@ -1,9 +1,10 @@
 import type { FilePart, ImagePart, ModelMessage, ToolResultPart, UIMessage } from 'ai';
 import { isObject, show } from '../base/options.js';
-import { StateError } from '../errors.js';
-import { decline, declinedText, unknownOutcomeText } from './open-calls.mjs';
+import { AppError, reasonOf, StateError } from '../errors.js';
+import { decline, declinedText, notRunText, unknownOutcomeText } from './open-calls.mjs';
 import type { Owner } from './owner.mjs';
 import { asJson, pack, unpack } from './packing.mjs';
+import { resultTooLargeText } from './room.mjs';
 
 /** Turn is one item of a History: a prompt, and the agent's answers and tool results. */
 export interface Turn {
@@ -18,7 +19,11 @@ export interface Turn {
   /** The names of the at-most-once tools that have begun in this turn. */
   atMostOnce: string[];
   /** True if an error or a stop came before the model answered the last messages. */
-  isUnanswered?: boolean;
+  isUnanswered?: boolean | undefined;
+  /** True if an error or a stop has ended the model's last response. It is missing if that is unknown. */
+  isCutOff?: boolean | undefined;
+  /** The text for the user, if the answer has failed or was interrupted. */
+  error?: string | undefined;
 }
 
 type UIPart = UIMessage['parts'][number];
@@ -117,10 +122,21 @@ function showPart(parts: UIPart[], part: AnswerPart): void {
   }
 }
 
+/** showFailure returns the text for the user about an error that has ended an answer. */
+export function showFailure(error: unknown): string {
+  return error instanceof AppError ? Buffer.from(error.message.slice(0, 2000)).toString() : 'The answer has failed.';
+}
+
+/** showError returns the text for the user about an error of a tool. */
+export function showError(error: unknown): string {
+  return error instanceof AppError ? error.message : showToolError(reasonOf(error));
+}
+
 /** showToolError hides the text of a tool's error, which can have internals, apart from Limpet's own sentences. */
-export function showToolError(text: string): string {
+function showToolError(text: string): string {
   // A user who reads that an interrupted payment has failed would pay again.
-  const start = Math.max(text.indexOf(declinedText), text.indexOf(unknownOutcomeText));
+  const sentences = [declinedText, unknownOutcomeText, notRunText, resultTooLargeText];
+  const start = Math.max(...sentences.map((sentence) => text.indexOf(sentence)));
   return start < 0 ? 'The tool has failed.' : text.slice(start);
 }
 

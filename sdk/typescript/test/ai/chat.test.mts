@@ -1,131 +1,24 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import {
-  AbstractChat,
-  type ChatState,
-  generateText,
-  isStepCount,
-  type ModelMessage,
-  streamText,
-  tool,
-  type UIMessage,
-  type UIMessageChunk,
-} from 'ai';
-import { App, AppError, type Call, currentCall } from 'limpet';
-import {
-  type AgentSettings,
-  Chat,
-  type ChatPage,
-  type ChatRequest,
-  chatMethods,
-  durable,
-  History,
-  withoutStep,
-} from 'limpet/ai';
+import { APICallError, generateText, isStepCount, type ModelMessage, streamText, tool, type UIMessage } from 'ai';
+import { App, AppError, currentCall } from 'limpet';
+import { Chat, durable, History, withoutStep } from 'limpet/ai';
 import { z } from 'zod';
 import { Gate, settle, takeValues, textsOf } from '../support.mjs';
-import { callOf, FakeModel, forever, once, overloaded, raise, Shop, serve, startCluster, toolOf } from './support.mjs';
-
-type Streamed = string | UIMessageChunk | { type: 'turn'; position: number; messages: UIMessage[] };
-
-function say(id: string, text = id): ChatRequest & Required<Pick<ChatRequest, 'message'>> {
-  return { message: { id, role: 'user', parts: [{ type: 'text', text }] } };
-}
-
-/** attemptsOf returns what each attempt of a call has streamed. */
-async function attemptsOf(call: Call<unknown>): Promise<Streamed[][]> {
-  const attempts: Streamed[][] = [[]];
-  for await (const { restart, text, value } of call) {
-    if (restart) attempts.push([]);
-    else attempts.at(-1)?.push((value as Streamed) ?? text);
-  }
-  return attempts;
-}
-
-class Page extends AbstractChat<UIMessage> {}
-
-/** buildTurn returns the messages that useChat builds from the chunks of one attempt. */
-async function buildTurn([first, ...rest]: Streamed[]): Promise<UIMessage[]> {
-  assert.ok(typeof first === 'object' && first.type === 'turn');
-  let id = '';
-  const chunks = (rest as (string | UIMessageChunk)[]).map((chunk): UIMessageChunk => {
-    if (typeof chunk === 'string') return { type: 'text-delta', id, delta: chunk };
-    if (chunk.type === 'text-start') id = chunk.id;
-    return chunk;
-  });
-  const state: ChatState<UIMessage> = {
-    status: 'ready',
-    error: undefined,
-    messages: structuredClone(first.messages),
-    pushMessage: (message) => state.messages.push(structuredClone(message)),
-    popMessage: () => state.messages.pop(),
-    replaceMessage: (index, message) => state.messages.splice(index, 1, structuredClone(message)),
-    snapshot: structuredClone,
-  };
-  const start = (controller: ReadableStreamDefaultController<UIMessageChunk>) => {
-    for (const chunk of chunks) controller.enqueue(chunk);
-    controller.close();
-  };
-  const transport = { sendMessages: async () => new ReadableStream({ start }), reconnectToStream: async () => null };
-  await new Page({ state, transport }).sendMessage();
-  const last = chunks.at(-1);
-  assert.equal(state.error?.message, last?.type === 'error' ? last.errorText : undefined);
-  return JSON.parse(
-    JSON.stringify(state.messages.filter(({ parts }) => parts.some(({ type }) => type !== 'step-start'))),
-  );
-}
-
-/** summarize returns the texts of a turn, and the states of its tool calls. */
-function summarize(messages: UIMessage[] = []): string[] {
-  return messages.flatMap(({ parts }) =>
-    parts.flatMap((part) =>
-      part.type === 'text' ? part.text : 'toolCallId' in part ? `${part.toolCallId} ${part.state}` : [],
-    ),
-  );
-}
-
-function serveChat(t: TestContext, agent: AgentSettings) {
-  class Conversation extends Chat {
-    agent = agent;
-
-    remindLater(): void {
-      this.timer('remind', { after: '1h' }).remind();
-    }
-
-    async remind(): Promise<void> {
-      await this.history.add({ role: 'assistant', content: 'reminder' });
-      await this.history.run(this.agent, 'timer');
-    }
-
-    async fill(texts: string[]): Promise<void> {
-      for (const text of texts) await this.history.add(text);
-    }
-  }
-  const app = new App();
-  const chats = app.stateful(Conversation, { state: {}, methods: chatMethods });
-  const key = chats.key('ann');
-  /** finish waits for a call, and checks that a reload shows what useChat has built. */
-  const finish = async (call: Call<{ last: string }>) => {
-    const { last } = await call.result();
-    const attempts = await attemptsOf(call);
-    const chunks = attempts.at(-1) as Streamed[];
-    const page: ChatPage = await key.messages();
-    const turn = page.turns.at(-1);
-    assert.ok(turn);
-    assert.deepEqual(turn.messages, await buildTurn(chunks));
-    assert.deepEqual([turn.call, last], [call.runId, turn.messages.at(-1)?.id]);
-    const approvals = turn.messages.flatMap(({ parts }) =>
-      parts.flatMap((part) => ('toolCallId' in part && part.state === 'approval-requested' ? part.approval.id : [])),
-    );
-    return { last, attempts, chunks, approvals, shown: summarize(turn.messages), messages: turn.messages };
-  };
-  const send = async (request: ChatRequest) => finish(await key.chat.start(request));
-  const reload = async () => (await key.messages()).turns.map(({ messages }) => summarize(messages));
-  return { ...startCluster(t, app), chats, key, finish, send, reload };
-}
-
-const typesOf = (chunks: Streamed[]) =>
-  chunks.map((chunk) => (typeof chunk === 'string' ? `'${chunk}'` : chunk.type)).join(' ');
+import { approve, approvingShop, attemptsOf, say, serveChat, summarize, typesOf } from './served-chat.mjs';
+import {
+  callOf,
+  FakeModel,
+  failedRequest,
+  forever,
+  once,
+  overloaded,
+  raise,
+  Shop,
+  serve,
+  startCluster,
+  toolOf,
+} from './support.mjs';
 
 test('chat streams the turn and the chunks, and publishes the turn', async (t) => {
   const shop = new Shop();
@@ -221,7 +114,6 @@ test('bad requests are refused before anything is streamed', async (t) => {
     [withPart({ ...file, url: 'fake://files/a.png' }), 'message.parts.0.url'],
     [withPart({ ...file, url: 'data:image/png;base64,%' }), 'message.parts.0.url'],
     [withPart({ ...file, url: 'data:image/png;base64,A' }), 'message.parts.0.url'],
-    [withPart({ type: 'text', text: 'x'.repeat(2 << 20) }), 'size'],
     [{ message, replace: 'true' }, 'replace'],
     [{ message, last: 1 }, 'last'],
     [{ approvals: [{ id: 'a', approved: 'false' }] }, 'approvals.0.approved'],
@@ -352,11 +244,6 @@ test("a turn with a payment can't be undone, also if a sub-agent has paid in an 
   assert.deepEqual(shop.amounts, [1]);
 });
 
-function approvingShop(): [Shop, AgentSettings] {
-  const shop = new Shop();
-  return [shop, { ...shop.agent, toolApproval: { pay: 'user-approval' }, experimental_toolApprovalSecret: 'secret' }];
-}
-
 test('an approval continues the turn, once', async (t) => {
   const [shop, agent] = approvingShop();
   const { send, key, cluster, reload } = serveChat(t, agent);
@@ -460,8 +347,8 @@ for (const [failure, { script, text }] of Object.entries(failures)) {
       let sent = await send(say('u1'));
       if (isApproved) sent = await send({ approvals: [{ id: sent.approvals[0] as string, approved: true }] });
       assert.deepEqual(sent.shown, ['u1', 'paying 1 ', 'c1 output-available', ...text]);
-      assert.deepEqual(sent.chunks.at(-1), { type: 'error', errorText: 'The answer has failed.' });
-      takeLog(/secret|timeout/);
+      assert.equal(sent.error, 'The answer has failed.');
+      takeLog(...Array(failure === 'request' ? 3 : 1).fill(failedRequest), /secret|timeout/);
       await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
       await send(say('u2'));
       assert.deepEqual([shop.model.results, shop.amounts], [[{ type: 'json', value: { paid: 1 } }], [1]]);
@@ -495,7 +382,7 @@ test("the page sees an AppError's message, and no other error", async (t) => {
   const texts = chunks.flatMap((chunk) => (typeof chunk === 'object' && 'errorText' in chunk ? chunk.errorText : []));
   assert.deepEqual(texts, ['the bank is closed', 'The tool has failed.', 'no credit']);
   assert.match(JSON.stringify(model.results), /secret/);
-  takeLog(/the tool unknown has failed: secret/, /no credit/);
+  takeLog(/the tool unknown has failed: secret/, failedRequest, /no credit/);
 });
 
 for (const mistake of ['a result that is too large', 'a toModelOutput that throws']) {
@@ -514,46 +401,6 @@ for (const mistake of ['a result that is too large', 'a toModelOutput that throw
     assert.deepEqual([shop.model.results.length, shop.model.results[1]], [2, { type: 'json', value: { paid: 1 } }]);
   });
 }
-
-const largeAnswers = {
-  text: ['x'.repeat(1600 << 10)],
-  'call that waits': [callOf('ask', 'big', { text: 'x'.repeat(1600 << 10) })],
-  'number of parts': Array.from({ length: 8 }, (_, i) => [
-    'x'.repeat(200 << 10),
-    { type: 'reasoning-start' as const, id: `${i}` },
-    { type: 'reasoning-end' as const, id: `${i}` },
-  ]).flat(),
-};
-
-for (const [what, answer] of Object.entries(largeAnswers)) {
-  test(`a turn with too large a ${what} is shortened, and keeps its payment`, async (t) => {
-    const shop = new Shop();
-    const { script } = shop.model;
-    shop.model.script = (request) => (request.n === 1 ? script(request) : request.n === 2 ? answer : ['next']);
-    const ask = { ...toolOf(() => 1), inputSchema: z.object({ text: z.string() }), needsApproval: true };
-    const { key, send, reload, takeLog } = serveChat(t, { ...shop.agent, tools: { ...shop.agent.tools, ask } });
-    const call = await key.chat.start(say('u1'));
-    await call.result();
-    takeLog(/shortened/);
-    const [turn = []] = await reload();
-    assert.deepEqual(turn.slice(0, 3), ['u1', 'paying 1 ', 'c1 output-available']);
-    assert.ok(!turn.includes('big approval-requested'));
-    await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
-    await send(say('u2'));
-    assert.deepEqual([shop.model.results[0], shop.amounts], [{ type: 'json', value: { paid: 1 } }, [1]]);
-  });
-}
-
-test("a long reason doesn't keep an approval open after its payment", async (t) => {
-  const [shop, agent] = approvingShop();
-  const { send, key, takeLog } = serveChat(t, agent);
-  const [id = ''] = (await send(say('u1'))).approvals;
-  const request = { approvals: [{ id, approved: true, reason: 'x'.repeat(1900 << 10) }] };
-  await key.chat(request).catch(() => {});
-  await key.chat(request).catch(() => {});
-  assert.deepEqual(shop.amounts, [1]);
-  takeLog(/shortened/);
-});
 
 test('odd metadata is refused before a payment, or stored with it', async (t) => {
   const shop = new Shop();
@@ -602,7 +449,7 @@ for (const [what, part] of Object.entries(refusedParts)) {
     const { send, takeLog } = serveChat(t, { model });
     await send({ message: { id: 'u1', role: 'user', parts: [part] } });
     assert.deepEqual((await send(say('u2'))).shown, ['u2', 'ok']);
-    takeLog(/refused/);
+    takeLog(failedRequest, /refused/);
   });
 }
 
@@ -680,7 +527,7 @@ test("a timer's next try keeps the payment, although another turn came between",
   await cluster.advance('1h');
   assert.deepEqual((await reload()).at(-1), ['timer', 'paying 1 ', 'c1 output-available', 'done 4']);
   assert.deepEqual(shop.amounts, [1]);
-  takeLog();
+  takeLog(failedRequest);
 });
 
 test("a timer's turns appear with stable IDs, and decline an approval", async (t) => {
@@ -730,15 +577,10 @@ test('history.run streams text, and gives the model the recent turns', async (t)
   assert.deepEqual(asked, ['b', 'c', 'd', 'again']);
 });
 
-const approve = (approvalId: string): ModelMessage => ({
-  role: 'tool',
-  content: [{ type: 'tool-approval-response', approvalId, approved: true }],
-});
-
 for (const way of ['run', 'by hand']) {
   test(`a History takes approvals and new prompts ${way}`, async (t) => {
     const [shop, agent] = approvingShop();
-    const { run, cluster, runners } = serve(t, async ({ history }, text) => {
+    const { run, cluster, runners, takeLog } = serve(t, async ({ history }, text) => {
       const message: ModelMessage = text.startsWith('say') ? { role: 'user', content: text } : approve(text);
       const result =
         way === 'run'
@@ -760,25 +602,27 @@ for (const way of ['run', 'by hand']) {
       [[], ['pay']],
     );
     assert.deepEqual(summarize([items[1]?.answer as UIMessage]), ['paying 2 ', 'c2 output-available', 'done 3']);
-    if (way === 'run') await assert.rejects(run(id), { code: 'not_waiting' });
+    await assert.rejects(run(id), { code: 'not_waiting' });
+    if (way !== 'run') takeLog(/the run ends/);
     assert.deepEqual(shop.amounts, [2]);
   });
 }
 
-test("history.run throws the model's own error, and keeps the turn for a method that catches it", async (t) => {
+test("history.run throws a copy of the model's error, and keeps the turn for a method that catches it", async (t) => {
   const shop = new Shop();
   const [error, { script }] = [overloaded(), shop.model];
   shop.model.script = (request) => (request.hasResults ? raise(error) : script(request));
-  const { run } = serve(t, async ({ history }) => {
-    await assert.rejects(history.run({ ...shop.agent, maxRetries: 0 }, 'pay'), (thrown) => thrown === error);
+  const { run, takeLog } = serve(t, async ({ history }) => {
+    await assert.rejects(history.run({ ...shop.agent, maxRetries: 0 }, 'pay'), APICallError);
     return (await history.messages()).map(({ role }) => role);
   });
   assert.deepEqual(await run(), ['user', 'assistant', 'tool']);
+  takeLog(failedRequest);
 });
 
 test('a History refuses wrong places and arguments before it asks the model', async (t) => {
   const shop = new Shop();
-  const { run, key } = serve(t, async ({ history }, mistake) => {
+  const { run, key, takeLog } = serve(t, async ({ history }, mistake) => {
     assert.deepEqual(await history.messages(), []);
     if (mistake === 'step') await currentCall().step('outer', async () => void (await history.run(shop.agent, 'a')));
     if (mistake === 'system') await history.add({ role: 'system', content: 'a' });
@@ -786,12 +630,53 @@ test('a History refuses wrong places and arguments before it asks the model', as
   });
   await assert.rejects(key.look(), { reason: /shared method .* can't change a History/ });
   await assert.rejects(run('step'), { reason: /'outer' can't change a History/ });
+  takeLog(/the step 'outer' has thrown/);
   await assert.rejects(run('system'), { reason: /must be a ModelMessage/ });
   await assert.rejects(run('empty'), { reason: /at least one message/ });
   await assert.rejects(new History().run(shop.agent, 'a'), /has no name/);
   assert.throws(() => new History({ recent: 0 }), /recent is 0/);
   assert.deepEqual(shop.model.requests, []);
 });
+
+test('the whole turn is stored, although prepareStep gives the model only the last messages', async (t) => {
+  const shop = new Shop();
+  shop.model.script = ({ n }) => (n < 4 ? [callOf('pay', `c${n}`, { amount: n })] : ['done']);
+  const prepareStep = ({ messages }: { messages: ModelMessage[] }) => ({ messages: messages.slice(-4) });
+  const { send, chats, key } = serveChat(t, { ...shop.agent, prepareStep });
+  await send(say('u1'));
+  const [turn] = (await chats.readList('ann', 'history')).items;
+  assert.equal(shop.model.requests.at(-1)?.prompt.length, 4);
+  assert.equal(turn?.messages.map(({ role }) => role).join(' '), `user ${'assistant tool '.repeat(3)}assistant`);
+  await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
+});
+
+for (const way of ['run', 'by hand']) {
+  test(`a repeated decision ${way} doesn't approve the next question with the same tool call ID`, async (t) => {
+    const shop = new Shop();
+    const agent = { ...shop.agent, toolApproval: { pay: 'user-approval' as const } };
+    shop.model.script = ({ n }) => [callOf('pay', 'call_0', { amount: n })];
+    const { run, takeLog } = serve(t, async ({ history }, id) => {
+      const message: ModelMessage = id ? approve(id) : { role: 'user', content: 'pay' };
+      const result =
+        way === 'run'
+          ? await history.run(agent, message)
+          : await generateText({
+              ...durable(agent),
+              messages: [...(await history.messages()), message],
+            });
+      if (way !== 'run') await history.add(message, result);
+      const step = await result.finalStep;
+      return step.content.find((part) => part.type === 'tool-approval-request')?.approvalId ?? '';
+    });
+    const first = await run();
+    const second = await run(first);
+    await assert.rejects(run(first), { code: 'not_waiting' });
+    if (way !== 'run') takeLog(/the run ends/);
+    assert.deepEqual(shop.amounts, [1]);
+    await run(second);
+    assert.deepEqual(shop.amounts, [1, 2]);
+  });
+}
 
 test('history.run refuses answers that leave a call open', async (t) => {
   const [shop, agent] = approvingShop();

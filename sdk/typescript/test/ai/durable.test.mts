@@ -14,7 +14,7 @@ import {
   ToolLoopAgent,
   tool,
 } from 'ai';
-import { currentCall, stepId } from 'limpet';
+import { currentCall } from 'limpet';
 import { atMostOnce, durable, withoutStep } from 'limpet/ai';
 import PQueue from 'p-queue';
 import { z } from 'zod';
@@ -22,6 +22,7 @@ import { Gate, settle, waitFor } from '../support.mjs';
 import {
   callOf,
   FakeModel,
+  failedRequest,
   forever,
   type Host,
   modelsByName,
@@ -120,8 +121,8 @@ for (const [way, runAgent] of Object.entries(ways)) {
 test('an ordinary tool runs again with the same ID, and its inner steps stay', async (t) => {
   const [ids, inner]: [string[], string[]] = [[], []];
   const model = new FakeModel(({ hasResults }) => (hasResults ? ['ok'] : [callOf('book', 'a')]));
-  const book = toolOf(() => {
-    ids.push(stepId());
+  const book = toolOf(({ stepId }) => {
+    ids.push(stepId as string);
     return currentCall().step('pay', () => inner.push('paid'), { atMostOnce: true });
   });
   const agent = { model, tools: { book }, stopWhen: isStepCount(2) };
@@ -218,10 +219,11 @@ const objectWays: Record<string, (model: FakeModel) => Promise<unknown>> = {
 for (const [way, ask] of Object.entries(objectWays)) {
   test(`${way} gets the stored object, also after a retry of the AI SDK`, async (t) => {
     const model = new FakeModel(({ n }) => (n === 1 ? raise(overloaded()) : ['{"n":', `${n}}`]));
-    const { cluster, run } = serve(t, () => ask(model));
+    const { cluster, run, takeLog } = serve(t, () => ask(model));
     cluster.killWorkerAfterStep('model');
     assert.deepEqual(await run(), { n: 2 });
     assert.equal(model.requests.length, 2);
+    takeLog(failedRequest);
   });
 }
 
@@ -441,7 +443,7 @@ test("a sub-agent's other question ends the run, so that the model can't call it
   cluster.killWorkerAfterStep('tool pay c1');
   await assert.rejects(run(), { reason: /another question/ });
   assert.deepEqual(shop.amounts, [1]);
-  takeLog(/the run ends/);
+  takeLog(/the step 'tool delegate d1' has thrown/, /the run ends/);
 });
 
 test('a tool with atMostOnce refuses to run in a method without durable', async (t) => {
@@ -503,8 +505,9 @@ for (const way of ['generateText', 'history.run']) {
   test(`${way} runs no tool of an answer that has one ID twice`, async (t) => {
     const shop = new Shop();
     shop.model.script = () => [callOf('pay', 'call_0', { amount: 1 }), callOf('pay', 'call_0', { amount: 2 })];
-    const { run } = serve(t, async (self) => ways[way]?.(shop.agent, self));
+    const { run, takeLog } = serve(t, async (self) => ways[way]?.(shop.agent, self));
     await assert.rejects(run(), { reason: /the ID 'call_0' for two tool calls/ });
+    takeLog(failedRequest);
     assert.deepEqual(shop.amounts, []);
   });
 
@@ -512,8 +515,9 @@ for (const way of ['generateText', 'history.run']) {
     const shop = new Shop();
     const { script } = shop.model;
     shop.model.script = (request) => (request.n === 2 ? ['so', () => raise(new Error('down'))] : script(request));
-    const { key } = serve(t, async (self) => ways[way]?.(shop.agent, self));
+    const { key, takeLog } = serve(t, async (self) => ways[way]?.(shop.agent, self));
     assert.deepEqual([await key.retried(), shop.amounts], ['paying 1 done 3', [1]]);
+    takeLog(failedRequest);
   });
 }
 
@@ -532,12 +536,13 @@ test("a model's error keeps its type, and a retry of the call asks again", async
   const error = overloaded();
   const model = new FakeModel(({ n }) => (n === 1 ? raise(error) : ['ok']));
   const caught: unknown[] = [];
-  const { key } = serve(t, async () => {
+  const { key, takeLog } = serve(t, async () => {
     const asking = generateText({ ...durable({ model, maxRetries: 0 }), prompt });
     return (await asking.catch((thrown: unknown) => raise(caught[caught.push(thrown) - 1]))).text;
   });
   assert.equal(await key.retried(), 'ok');
-  assert.ok(caught.length === 1 && caught[0] === error);
+  assert.ok(caught.length === 1 && caught[0] instanceof APICallError && caught[0] !== error);
+  takeLog(failedRequest);
 });
 
 for (const failure of ['request', 'part', 'broken stream', 'timeout']) {
@@ -552,7 +557,7 @@ for (const failure of ['request', 'part', 'broken stream', 'timeout']) {
     const model = new FakeModel(scripts[failure as keyof typeof scripts]);
     const shop = new Shop();
     const errors: unknown[] = [];
-    const { cluster, run } = serve(t, async () => {
+    const { cluster, run, takeLog } = serve(t, async () => {
       const settings = { ...durable({ ...shop.agent, model, maxRetries: 0 }), prompt };
       try {
         if (failure === 'timeout') await generateText({ ...settings, timeout: { stepMs: 10 } });
@@ -565,6 +570,7 @@ for (const failure of ['request', 'part', 'broken stream', 'timeout']) {
     cluster.killWorkerAfterStep('tool pay c1 (run 2)');
     assert.equal(await run(), 'done 2');
     assert.deepEqual([model.requests.length, shop.amounts, errors.length], [1, [1], 2]);
+    takeLog(failedRequest);
     for (const error of errors) {
       if (failure === 'timeout') assert.equal((error as Error).name, 'TimeoutError');
       else assert.ok(APICallError.isInstance(error) && error.statusCode === 529);
@@ -579,12 +585,73 @@ test("the AI SDK's retries of a stream take the place of the failed request", as
   shop.model.script = (request) =>
     [() => raise(overloaded()), () => [part], () => ['so', part]][request.n - 1]?.() ?? script(request);
   const settings = { ...shop.agent, streamRetries: 1, onError() {} };
-  const { cluster, run } = serve(t, async () =>
+  const { cluster, run, takeLog } = serve(t, async () =>
     textOf({ steps: await streamText({ ...durable(settings), prompt }).steps }),
   );
   cluster.killWorkerAfterStep('tool pay c4');
   assert.equal(await run(), 'paying 4 done 5');
   assert.deepEqual(shop.amounts, [4]);
+  takeLog(failedRequest, failedRequest, failedRequest);
+});
+
+test('a retry of the call asks the model again, also if a step has followed its error', async (t) => {
+  const model = new FakeModel(({ n }) => (n === 1 ? raise(overloaded()) : ['ok']));
+  const { key, takeLog } = serve(t, async () => {
+    try {
+      return (await generateText({ ...durable({ model, maxRetries: 0 }), prompt })).text;
+    } finally {
+      await currentCall().step('report', () => {});
+    }
+  });
+  assert.equal(await key.retried(), 'ok');
+  takeLog(failedRequest);
+});
+
+test("each attempt gets the same copy of a model's error, without its request and its cookies", async (t) => {
+  const data = { error: { code: 'rate_limit' } };
+  const responseHeaders = { 'retry-after': '1', 'set-cookie': 'private' };
+  const details = { message: 'slow down', url: 'fake:', statusCode: 429, responseHeaders, data };
+  const model = new FakeModel(() => raise(new APICallError({ ...details, requestBodyValues: { key: 'private' } })));
+  const caught: unknown[] = [];
+  const { cluster, run, takeLog } = serve(t, async () => {
+    await generateText({ ...durable({ model, maxRetries: 0 }), prompt }).catch((error) => caught.push(error));
+    await currentCall().step('end', () => {});
+  });
+  cluster.killWorkerAfterStep('end');
+  await run();
+  assert.deepEqual([caught.length, caught[1], model.requests.length], [2, caught[0], 1]);
+  const [copy] = caught;
+  assert.ok(copy instanceof APICallError && APICallError.isInstance(copy));
+  assert.deepEqual([copy.isRetryable, copy.responseHeaders, copy.data], [true, { 'retry-after': '1' }, data]);
+  assert.doesNotMatch(JSON.stringify(copy), /private/);
+  takeLog(failedRequest);
+});
+
+test('the AI SDK retries a request whose error is very large', async (t) => {
+  const texts = Object.fromEntries(Array.from({ length: 8 }, (_, i) => [`text${i}`, '\x01'.repeat(2000)]));
+  const error = Object.assign(overloaded(), texts, { message: '\x01'.repeat(100_000) });
+  const model = new FakeModel(({ n }) => (n === 1 ? raise(error) : ['ok']));
+  const { run, takeLog } = serve(t, async () => (await generateText({ ...durable({ model }), prompt })).text);
+  assert.equal(await run(), 'ok');
+  takeLog(failedRequest);
+});
+
+test('a model can use the ID of a call with an unknown outcome again', async (t) => {
+  const shop = new Shop();
+  shop.model.script = ({ n }) => (n < 3 ? [callOf('pay', 'call_0', { amount: n })] : ['ok']);
+  const { cluster, run, takeLog } = serve(t, async () => (await generateText({ ...durable(shop.agent), prompt })).text);
+  cluster.killWorkerAfterStep('tool pay call_0', { stored: false });
+  assert.deepEqual([await run(), shop.amounts], ['ok', [1, 2]]);
+  assert.notEqual(shop.payments[0]?.id, shop.payments[1]?.id);
+  takeLog(/is unknown/);
+});
+
+test('a tool without a step has no stepId', async (t) => {
+  const model = new FakeModel(() => [callOf('pay', 'a')]);
+  const tools = { pay: withoutStep(toolOf(({ stepId }) => stepId)) };
+  const { run, takeLog } = serve(t, (self) => self.history.run({ model, tools }, prompt));
+  await assert.rejects(run(), { reason: /'pay' has withoutStep, so it has no stepId/ });
+  takeLog(/the run ends/);
 });
 
 test("a tool's timeout is stored as its error", async (t) => {

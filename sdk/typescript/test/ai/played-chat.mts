@@ -2,6 +2,7 @@
 import type { TestContext } from 'node:test';
 import { AbstractChat, type ChatInit, type ChatState, isToolUIPart, type UIMessage } from 'ai';
 import { LimpetTransport } from '../../dist/browser/chat.mjs';
+import type { LimpetError } from '../../dist/browser/limpet.mjs';
 import { settle } from '../support.mjs';
 
 const event = (name: string, data: unknown, id = '') => `event: ${name}\nid: ${id}\ndata: ${JSON.stringify(data)}\n\n`;
@@ -31,6 +32,8 @@ export class PlayedCall {
   readonly feed = new Feed();
   latestAttempt = 0;
   state: object;
+  /** The error of the answer, for the turn and the result. */
+  error: string | undefined;
 
   constructor(
     readonly key: PlayedKey,
@@ -68,9 +71,10 @@ export class PlayedCall {
 
   /** Stores a turn, and cuts the history behind it. */
   complete(position: number, ...messages: UIMessage[]) {
-    this.key.turns.splice(position, Infinity, { position, call: this.runId, messages });
+    const failure = this.error === undefined ? {} : { error: this.error };
+    this.key.turns.splice(position, Infinity, { position, call: this.runId, messages, ...failure });
     this.key.watchers.add(event('message', { type: 'turn', position }, `cursor-${this.runId}`));
-    return this.#end({ status: 'COMPLETED', output: { last: messages.at(-1)?.id } });
+    return this.#end({ status: 'COMPLETED', output: { last: messages.at(-1)?.id, ...failure } });
   }
 
   fail(code: string) {
@@ -91,7 +95,9 @@ export class PlayedCall {
 export class PlayedKey {
   readonly calls: PlayedCall[] = [];
   readonly stops: string[] = [];
-  readonly turns: { position: number; call: string; messages: UIMessage[] }[] = [];
+  readonly turns: { position: number; call: string; messages: UIMessage[]; error?: string }[] = [];
+  /** The ticket lacks this method. */
+  forbidden: string | undefined;
   readonly watchers = new Feed();
   pageSize = 50;
   requests = 0;
@@ -116,6 +122,9 @@ export class PlayedKey {
     const argument = body ? JSON.parse(String(body)) : undefined;
     const output = (output: unknown) => Response.json({ run_id: 'shared', status: 'COMPLETED', output });
     if (route === 'watch') return this.watchers.read([event('start', {}, 'cursor')], signal as AbortSignal);
+    if (method && method === this.forbidden) {
+      return Response.json({ errors: [{ description: `the ticket lacks ${method}` }] }, { status: 403 });
+    }
     if (method === 'stop') return output(this.stops.push(argument) && null);
     if (method === 'messages') {
       await this.beforeMessages?.();
@@ -138,11 +147,17 @@ export class PlayedKey {
 }
 
 export class Page extends AbstractChat<UIMessage> {
+  /** The errors that the transport has passed to onError. */
+  readonly problems: string[] = [];
+
   /** Loads the history, and resumes its answer like useChat's option `resume`. */
   static async open(options: ChatInit<UIMessage> = {}, resume = true) {
     const claims = { url: 'http://127.0.0.1:9', class: 'chat', key: 'ada', user: 'ada', iat: 0, exp: 600 };
-    const transport = new LimpetTransport(() => `e30.${Buffer.from(JSON.stringify(claims)).toString('base64url')}.x`);
-    const page = new Page(transport, await transport.messages('ada'), options);
+    const ticket = `e30.${Buffer.from(JSON.stringify(claims)).toString('base64url')}.x`;
+    const onError = ({ code, message }: LimpetError, chatId: string) =>
+      void page.problems.push(`${chatId} ${code}: ${message}`);
+    const transport = new LimpetTransport(() => ticket, { onError });
+    const page: Page = new Page(transport, await transport.messages('ada'), options);
     if (resume) void page.resumeStream();
     await settle();
     return page;

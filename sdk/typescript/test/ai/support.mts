@@ -7,8 +7,8 @@ import type {
   LanguageModelV4Content,
   LanguageModelV4StreamPart,
 } from '@ai-sdk/provider';
-import { APICallError, customProvider, isStepCount, tool } from 'ai';
-import { App, Stored, stepId } from 'limpet';
+import { APICallError, customProvider, isStepCount, type ToolExecutionOptions, tool } from 'ai';
+import { App, Stored } from 'limpet';
 import { atMostOnce, History } from 'limpet/ai';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
@@ -121,6 +121,9 @@ export function overloaded(): APICallError {
   });
 }
 
+/** The worker logs each error of a step. */
+export const failedRequest = /the step 'model' has thrown an error/;
+
 export function raise(error: unknown): never {
   throw error;
 }
@@ -137,10 +140,11 @@ export function once(fn: () => unknown): () => unknown {
   };
 }
 
-export function toolOf<Output>(execute: () => Output | Promise<Output>) {
-  return tool({ inputSchema: z.object({}), execute: async (): Promise<Output> => execute() } as never) as ReturnType<
-    typeof plainTool
-  >;
+export function toolOf<Output>(execute: (options: ToolExecutionOptions<unknown>) => Output | Promise<Output>) {
+  return tool({
+    inputSchema: z.object({}),
+    execute: async (_: unknown, options: never): Promise<Output> => execute(options),
+  } as never) as ReturnType<typeof plainTool>;
 }
 
 function plainTool() {
@@ -157,8 +161,8 @@ export class Shop {
   );
   readonly pay = tool({
     inputSchema: z.object({ amount: z.number() }),
-    execute: async ({ amount }, { abortSignal }) => {
-      this.payments.push({ amount, id: stepId() });
+    execute: async ({ amount }, { abortSignal, stepId }) => {
+      this.payments.push({ amount, id: stepId as string });
       await this.afterPayment(abortSignal);
       return { paid: amount };
     },
@@ -192,7 +196,9 @@ export function startCluster(t: TestContext, app: App) {
     assert.equal(taken.length, patterns.length, taken.join('\n'));
     for (const [i, pattern] of patterns.entries()) assert.match(taken[i] as string, pattern);
   };
-  return { cluster, takeLog };
+  /** skipLog returns the lines so far, for a test in which their number is open. */
+  const skipLog = () => lines.splice(0).join('\n');
+  return { cluster, takeLog, skipLog };
 }
 
 export class Host extends Stored<{ title: string }> {

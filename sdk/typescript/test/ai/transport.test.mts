@@ -6,6 +6,7 @@ import {
   lastAssistantMessageIsCompleteWithToolCalls,
   type UIMessage,
 } from 'ai';
+import { LimpetTransport } from '../../dist/browser/chat.mjs';
 import { settle } from '../support.mjs';
 import { Page, PlayedKey } from './played-chat.mjs';
 
@@ -470,7 +471,6 @@ test("follow doesn't return again and again to an answer that it can't read", as
 });
 
 test("follow goes on after an exception of the page's callbacks, and shows the stored answer", async (t) => {
-  const logged = t.mock.method(console, 'error', () => {});
   const [key, first] = [new PlayedKey(t), await Page.open()];
   const fail = () => assert.fail('a mistake in the page');
   const second = await Page.open({ onData: fail, onFinish: fail });
@@ -480,7 +480,7 @@ test("follow goes on after an exception of the page's callbacks, and shows the s
   await key.call.stream(step, { type: 'data-note', data: 1, transient: true });
   await key.call.stream(...text('one'), finish);
   await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'one'));
-  assert.deepEqual([second.lines, logged.mock.callCount()], [['hi', '|one'], 1]);
+  assert.deepEqual([second.lines, second.problems.length], [['hi', '|one'], 1]);
 });
 
 test("a page's tool that the worker has approved sends only its output", async (t) => {
@@ -505,4 +505,62 @@ test("a page's tool that the worker has approved sends only its output", async (
       [undefined, { approvals: [], outputs: [{ toolCallId: 'own', output: 'here' }] }],
     );
   }
+});
+
+test('the page learns that a stop was refused, and still gets the whole answer', async (t) => {
+  const [key, page] = [new PlayedKey(t), await Page.open()];
+  await page.follow(t);
+  await page.say('hi');
+  await key.call.begin();
+  await key.call.stream(step, open, 'one');
+  key.forbidden = 'stop';
+  await page.stop();
+  await settle();
+  assert.deepEqual(page.problems, [
+    "ada limpet.not_stopped: the answer wasn't stopped, so its tools can still run: the ticket lacks stop (status 403)",
+  ]);
+  await key.call.stream(' two', finish);
+  await key.call.complete(0, user('hi'), answer('answer of run-1', '|', 'one two'));
+  assert.deepEqual(page.lines, ['hi', '|one two']);
+});
+
+test("the page learns that follow can't load a new turn", async (t) => {
+  const [key, first, second] = [new PlayedKey(t), await Page.open(), await Page.open()];
+  await first.say('hi');
+  await second.follow(t);
+  key.forbidden = 'messages';
+  await completeTurn(key, 0, 'one');
+  assert.match(second.problems[0] ?? '', /^ada limpet.not_updated: .* the ticket lacks messages/);
+});
+
+test('wrong options of the transport are refused', () => {
+  assert.throws(() => new LimpetTransport(() => '', { onerror() {} } as never), /unknown option onerror/);
+  assert.throws(() => new LimpetTransport(() => '', { onError: 1 } as never), /must be a function/);
+});
+
+for (const stored of [[], [answer('answer of run-1', '|', 'so far')]]) {
+  test(`a failure ${stored.length > 0 ? 'after' : 'before'} the first word reaches a page that has lost the stream, or is reloaded`, async (t) => {
+    const [key, page] = [new PlayedKey(t), await Page.open()];
+    await page.say('hi');
+    await key.call.begin();
+    key.call.drop();
+    key.call.error = 'no credit';
+    await key.call.complete(0, key.call.request.message, ...stored);
+    assert.equal(page.error?.message, 'no credit');
+    for (const tab of [page, await Page.open()]) {
+      for (const { id } of [key.call.request.message, ...stored])
+        assert.equal(tab.limpet.errorOf('ada', id), 'no credit');
+      assert.equal(tab.limpet.errorOf('ada', 'other'), undefined);
+    }
+  });
+}
+
+test('follow replaces a turn that seemed interrupted with the answer of the same call', async (t) => {
+  const key = new PlayedKey(t);
+  const turn = { position: 0, call: 'of another user', messages: [user('hi'), answer('a', 'unknown')] };
+  key.turns.push({ ...turn, error: 'The answer was interrupted.' });
+  const page = await Page.open();
+  key.turns[0] = { ...turn, messages: [user('hi'), answer('a', 'paid')] };
+  await page.follow(t);
+  assert.deepEqual([page.lines, page.limpet.errorOf('ada', 'a')], [['hi', 'paid'], undefined]);
 });

@@ -21,6 +21,7 @@ declare function expectType<Expected>(): <Actual>(
 ) => void;
 
 const refund = tool({ inputSchema: z.object({ dollars: z.number() }), execute: async ({ dollars }) => ({ dollars }) });
+tool({ inputSchema: z.object({}), execute: (_, { stepId }) => expectType<string | undefined>()(stepId) });
 const agent = { model, instructions: 'Help.', tools: { refund: atMostOnce(refund) }, stopWhen: isStepCount(5) };
 type Receipt = { dollars: number } | undefined;
 

@@ -1,0 +1,139 @@
+import type { ModelMessage, ToolContent, ToolResultPart } from 'ai';
+import { type Note, type ToolRecord, TurnNote, type TurnRecord } from './note.mjs';
+import {
+  adviseOnUnknownOutcome,
+  approvalFor,
+  decisionsIn,
+  findOpenCalls,
+  notRunText,
+  resultFor,
+  unknownOutcomeText,
+} from './open-calls.mjs';
+import { asJson } from './packing.mjs';
+import { resultTooLargeText } from './room.mjs';
+import { extendTurn, findToolPart, showUserMessage, type Turn } from './turn.mjs';
+
+// This file converts between turns and the records of the key's note.
+
+const interruptedText = 'The answer was interrupted.';
+const maxQuestionLength = 8 << 10;
+
+/** Tail is the end of a history: the turns from the position `start` on. */
+export interface Tail {
+  readonly start: number;
+  readonly turns: readonly Turn[];
+}
+
+/** markOf returns a text that changes whenever a History stores a turn. */
+export function markOf(length: number, last: Turn | undefined): string {
+  return [length, last?.answer.id, last?.call, last?.messages.length].join(' ');
+}
+
+/** noteNewTurn returns the note of a turn that has only its user's message so far. */
+export function noteNewTurn(note: Note, list: string, base: string, position: number, turn: Turn): TurnNote {
+  const parts = turn.messages.flatMap(showUserMessage);
+  const whole = parts.map((part) => (part.type === 'text' ? part.text : '[A file was removed.]')).join('\n');
+  const text = whole.length > maxQuestionLength ? `${whole.slice(0, maxQuestionLength)} [shortened]` : whole;
+  const question = { user: { ...turn.user }, answerId: turn.answer.id, text };
+  return new TurnNote(note, { list, base, position, question, decisions: [], tools: [] });
+}
+
+/** noteContinuedTurn returns the note of the last turn. `replies` has the decisions, and the results of the page's tools. */
+export function noteContinuedTurn(
+  note: Note,
+  list: string,
+  position: number,
+  last: Turn,
+  replies: readonly ModelMessage[],
+): TurnNote {
+  const results = replies.flatMap(({ role, content }) =>
+    role === 'tool' ? content.filter((part) => part.type === 'tool-result') : [],
+  );
+  const tools = results.map(({ toolCallId, toolName, output }) => {
+    return { key: `reply ${toolCallId}`, toolCallId, toolName, isStored: true, once: [], outcome: { result: output } };
+  });
+  const base = markOf(position + 1, last);
+  return new TurnNote(note, { list, base, position, decisions: replies.flatMap(decisionsIn), tools });
+}
+
+/**
+ * foldRecords returns the turns that replace the end of a history, which has `length` turns and ends with `last`. It skips
+ * outdated records, so a record is never applied twice.
+ */
+export function foldRecords(records: readonly TurnRecord[], length: number, last: Turn | undefined): Tail {
+  let [start, turns] = [length, [] as Turn[]];
+  for (const record of records) {
+    const newest = turns.at(-1) ?? last;
+    if (record.base !== markOf(start + turns.length, newest)) continue;
+    turns = [...turns.slice(0, Math.max(0, record.position - start)), foldRecord(record, newest)];
+    start = Math.min(start, record.position);
+  }
+  return { start, turns };
+}
+
+/** foldRecord returns a turn that has the recorded decisions and tool calls, and waits for nothing. */
+function foldRecord(record: TurnRecord, last: Turn | undefined): Turn {
+  let turn = record.question ? beginTurn(record.question) : closeCalls(last as Turn, record);
+  for (const tool of record.tools.filter(({ isStored }) => !isStored)) {
+    const call = {
+      type: 'tool-call',
+      toolCallId: tool.toolCallId,
+      toolName: tool.toolName,
+      input: tool.input,
+    } as const;
+    turn = extendTurn(turn, [
+      { role: 'assistant', content: [call] },
+      { role: 'tool', content: [resultFor(call, resultOf(tool))] },
+    ]);
+    showOutcome(turn, tool);
+  }
+  const atMostOnce = [...new Set([...turn.atMostOnce, ...record.tools.flatMap(({ once }) => once)])];
+  return { ...turn, call: record.runId, atMostOnce, error: interruptedText, isUnanswered: true, isCutOff: false };
+}
+
+function beginTurn({ user, answerId, text }: NonNullable<TurnRecord['question']>): Turn {
+  const messages: ModelMessage[] = [{ role: 'user', content: text }];
+  return { call: '', user, messages, answer: { id: answerId, role: 'assistant', parts: [] }, atMostOnce: [] };
+}
+
+function closeCalls(turn: Turn, { decisions, tools }: TurnRecord): Turn {
+  const stored = tools.filter(({ isStored }) => isStored);
+  const content = findOpenCalls(turn.messages).flatMap((open): ToolContent => {
+    const { call, approvalId } = open;
+    const decision = open.approved === undefined ? decisions.find((one) => one.approvalId === approvalId) : undefined;
+    const tool = stored.find(({ toolCallId }) => toolCallId === call.toolCallId);
+    if (call.providerExecuted && !approvalId) return [];
+    if (call.providerExecuted && decision?.approved) {
+      // The provider would run its tool again in each request that has the approval.
+      const reason = unknownOutcomeText;
+      return [approvalFor(open, false, reason), resultFor(call, { type: 'execution-denied', reason })];
+    }
+    const approved = open.approved ?? decision?.approved ?? !approvalId;
+    const response = approvalId && open.approved === undefined ? [approvalFor(open, approved, decision?.reason)] : [];
+    if (tool) return [...response, resultFor(call, resultOf(tool))];
+    const denial = { type: 'execution-denied' as const, ...(decision?.reason && { reason: decision.reason }) };
+    return [...response, resultFor(call, approved ? { type: 'error-text', value: notRunText } : denial)];
+  });
+  const closed = extendTurn(turn, content.length > 0 ? [{ role: 'tool', content }] : []);
+  for (const tool of stored) showOutcome(closed, tool);
+  return closed;
+}
+
+function resultOf({ outcome, stepId }: ToolRecord): ToolResultPart['output'] {
+  if (outcome === 'large') return { type: 'error-text', value: resultTooLargeText };
+  return outcome?.result ?? { type: 'error-text', value: stepId ? adviseOnUnknownOutcome(stepId) : unknownOutcomeText };
+}
+
+function showOutcome({ answer }: Turn, { toolCallId, outcome }: ToolRecord): void {
+  const part = findToolPart(answer.parts, toolCallId);
+  if (!part) return;
+  if (typeof outcome === 'object') Object.assign(part, asJson(outcome.shown ?? {}));
+  // Only the model is told that an approved tool of its provider was declined.
+  if (part.state === 'output-denied') {
+    Object.assign(part, {
+      state: 'output-error',
+      errorText: unknownOutcomeText,
+      approval: { id: part.approval?.id, approved: true },
+    });
+  }
+}
