@@ -180,7 +180,13 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 		if text := applyRunOptions(opts).idempotencyKey; text != nil {
 			identity = fmt.Appendf(nil, "%s %q", argument, *text)
 		}
-		childKey := parent.classCalls.nextKey(m.workflow.request.GetName(), key, identity)
+		counter := parent.classCalls
+		if step := parent.step; step != nil {
+			if step.hasCalls.Store(true); m.workflow.classOptions.GetShared() { // it only reads, so a retry of the step asks anew
+				counter = &step.calls
+			}
+		}
+		childKey := counter.nextKey(m.workflow.request.GetName(), key, identity)
 		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
 		if parent.scope != nil && !parent.scope.isHook {
 			child = &childCall{caller: parent, title: m.class + "/" + key + " " + m.name}
@@ -195,7 +201,7 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 		return nil, err
 	}
 	if child != nil {
-		child.runID = run.id
+		child.runID, child.isFound = run.id, child.earlierRunID == run.id
 	}
 	return &Call[Out]{run: run, child: child, class: m.class, workflow: m.workflow.request.GetName(), key: key}, nil
 }

@@ -40,8 +40,9 @@ type stepOptions struct{ isAtMostOnce, isRetry, isIndependent bool }
 // attempts have begun. After that, the call fails with [CodeStepRefused], because the step may be one of them under a new name.
 func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = true } }
 
-// Retry allows [Step] to use the name of a step that has failed, because it is the same work. The step keeps its [StepID] and its
-// inner steps. Pass the option in each round of a retry loop.
+// Retry allows [Step] to use the name of a step that has failed, because it is the same work. The step keeps its [StepID] and finds
+// its inner steps and its calls of other keys. A call whose failure has ended the function is continued. A shared method is called
+// anew, unless its [Method] comes from [NewCaller]. Pass the option in each round of a retry loop.
 func Retry() StepOption { return func(o *stepOptions) { o.isRetry = true } }
 
 // Independent declares that the method's later steps and calls don't depend on the error of this [Step], as with one of many mails.

@@ -38,10 +38,11 @@ type earlierCall struct {
 type childCall struct {
 	caller       *taskContext
 	title, runID string
-	// isFound is true if an earlier attempt has made the call.
-	isFound bool
-	// isFailureStored is true once all later attempts get the same failure.
-	isFailureStored atomic.Bool
+	// earlierRunID is the run that an earlier attempt has started for the call, or "". isFound is true if the call has got that run.
+	earlierRunID string
+	isFound      bool
+	// isSettled is true once the cluster knows whether the failure stays, or the call is continued.
+	isSettled atomic.Bool
 }
 
 // failedCall is a pending failure of a call.
@@ -110,7 +111,7 @@ func prepareChildRun(ctx context.Context, name childName, call *childCall) error
 func (s *methodSteps) askForCall(ctx context.Context, owner *runningStep, name childName, call *childCall) error {
 	s.mu.Lock()
 	if earlier := s.earlierCalls[name]; earlier != nil {
-		earlier.isAsked, call.isFound = true, !earlier.GetIsContinued()
+		earlier.isAsked, call.isFound, call.earlierRunID = true, !earlier.GetIsContinued(), earlier.GetRunId()
 		s.announceChange()
 	}
 	s.mu.Unlock()
@@ -222,9 +223,7 @@ func (s *methodSteps) storeErrorsWithCalls(run *runningStep) error {
 // hasUnrecordedCalls reports whether a step without an outcome or one of its inner steps has made calls, and has no lasting error.
 // The mutex of the steps must be locked.
 func (step *methodStep) hasUnrecordedCalls() bool {
-	step.calls.mu.Lock()
-	has := len(step.calls.counts) > 0 && !step.hasLastingError
-	step.calls.mu.Unlock()
+	has := step.hasCalls.Load() && !step.hasLastingError
 	for _, inner := range step.inner {
 		has = has || inner.outcome == nil && inner.hasUnrecordedCalls()
 	}
@@ -253,34 +252,39 @@ func (c *childCall) handOver(ctx context.Context, failure *RunError) {
 	}
 }
 
-// isDue reports whether the failure must be stored before a step or a call begins in the function of next, which is nil for the
-// method. Once the function that has got the failure has ended, the error of its step stands for the failure, except in a later run
-// of this function. The mutex of the steps must be locked.
-func (f *failedCall) isDue(next *runningStep) bool {
-	return f.owner == nil || !f.owner.innerSteps.hasEnded || next != nil && next.retries(f.owner.methodStep)
+// record returns the request that is due before a step or a call begins in the function of next, or nil. next is nil for the method.
+// Once the function that has got the failure has ended, the error of its step stands for the failure, and the next run of this
+// function continues the call. The mutex of the steps must be locked.
+func (f *failedCall) record(next *runningStep) *limpetv1.MethodStep {
+	switch {
+	case f.owner == nil || !f.owner.innerSteps.hasEnded:
+		return &limpetv1.MethodStep{Status: limpetv1.MethodStep_CALL_FAILED, Order: 1, Error: f.title + ": " + f.reason}
+	case next != nil && next.retries(f.owner.methodStep):
+		return &limpetv1.MethodStep{Status: limpetv1.MethodStep_CALL_RETRIED, Order: 1}
+	}
+	return nil
 }
 
-// storeFailedCalls stores the pending failures that are due; see storePending.
+// storeFailedCalls settles the pending failures that are due; see storePending.
 func (s *methodSteps) storeFailedCalls(next *runningStep) error {
 	var due []*failedCall
+	var records []*limpetv1.MethodStep
 	s.mu.Lock()
-	s.failedCalls = slices.DeleteFunc(s.failedCalls, func(f *failedCall) bool {
-		isObsolete := f.isFailureStored.Load() || f.owner != nil && f.owner.outcome != nil
-		if !isObsolete && f.isDue(next) {
-			due = append(due, f)
+	s.failedCalls = slices.DeleteFunc(s.failedCalls, func(f *failedCall) bool { return f.isSettled.Load() || f.owner != nil && f.owner.outcome != nil })
+	for _, f := range s.failedCalls {
+		if record := f.record(next); record != nil {
+			due, records = append(due, f), append(records, record)
 		}
-		return isObsolete
-	})
+	}
 	s.mu.Unlock()
-	for _, f := range due {
-		record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_CALL_FAILED, Order: 1, Error: f.title + ": " + f.reason}
-		_, err := s.sendStep(stepKey{f.runID, 1}, record)
+	for i, f := range due {
+		_, err := s.sendStep(stepKey{f.runID, 1}, records[i])
 		if tooLarge, ok := errors.AsType[*StateError](err); ok {
 			return s.refuseUnstoredError(next, fmt.Sprintf("the failure of the call %s (run %s)", f.title, f.runID), tooLarge.Message)
 		} else if err != nil {
 			return err
 		}
-		f.isFailureStored.Store(true)
+		f.isSettled.Store(true)
 	}
 	return nil
 }

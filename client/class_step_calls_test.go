@@ -87,18 +87,29 @@ func TestFailureOfACallStaysOnceTheMethodHasGoneOn(t *testing.T) {
 	}
 }
 
-func TestFailedCallOfAnEarlierRunOfAFunctionIsNotContinued(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		b := newCallBed(t)
-		b.bodies["bank"] = func(limpet.Context) error { b.add("bank"); return errorIf(b.String() == "bank") }
-		wantNoError(t, b.order(func(method limpet.Context) (err error) {
-			for range 2 {
-				err = do(method, "pay", func(ctx context.Context) error { return errors.Join(b.call(ctx, "bank"), failFirstAttempt(method)) }, limpet.Retry())
+func TestRetriedStepFindsItsCallsAndContinuesAFailedOne(t *testing.T) {
+	for _, isKilled := range []bool{false, true} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newCallBed(t)
+			if isKilled {
+				b.cluster.KillWorkerAfterStep("refresh")
 			}
-			return err
-		}))
-		b.want(t, "bank, bank")
-	})
+			b.bodies["bank"] = func(ctx limpet.Context) error {
+				return errors.Join(b.step(ctx, "pay", nil), b.step(ctx, "mail", errorIf(!strings.Contains(b.String(), "mail"))))
+			}
+			pay := func(ctx context.Context) error {
+				return errors.Join(b.call(ctx, "wallet"), errorIf(b.call(ctx, "card") == nil), b.call(ctx, "bank"))
+			}
+			wantNoError(t, b.order(func(ctx limpet.Context) error {
+				_, _ = do(ctx, "pay", pay), b.step(ctx, "refresh", nil)
+				if err := do(ctx, "pay", pay, limpet.Retry()); err != nil {
+					return limpet.NonRetryable(err)
+				}
+				return nil
+			}))
+			b.want(t, "wallet, card, pay, mail, refresh, mail")
+		})
+	}
 }
 
 func TestRetryContinuesAFailedCallWithItsStepsAndItsID(t *testing.T) {

@@ -169,8 +169,8 @@ func TestStoredErrorsComeInOrderAndKeepTheIDAndTheCallsOfTheirStep(t *testing.T)
 		wantNoError(t, err)
 		got.want(t, "expired 1, expired 2, expired 1, expired 2")
 		b.wantRuns(2)
-		if len(slices.Compact(ids)) != 1 || len(calls) != 4 || calls[3] != calls[2] || len(slices.Compact(calls)) != 3 {
-			t.Errorf("got the IDs %v and the calls %v, want one ID, and the third call again", ids, calls)
+		if len(slices.Compact(ids)) != 1 || len(calls) != 4 || len(slices.Compact(calls)) != 1 {
+			t.Errorf("got the IDs %v and the calls %v, want one ID, and one call", ids, calls)
 		}
 		wantText(t, writes.String(), "refresh 2 DONE #4, call, call, pay 1 DONE #5")
 	})

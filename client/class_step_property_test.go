@@ -420,7 +420,7 @@ func (s *shop) retry(ctx context.Context, p part, entry ledgerEntry) (receipts [
 	for {
 		receipt, err := s.round(ctx, p, entry, len(receipts) < 2)
 		if receipts = append(receipts, receipt); !errors.Is(err, errDeclined) {
-			return receipts, err
+			return slices.Compact(receipts), err // all rounds find one call
 		}
 		if _, err := s.step(ctx, p.name+" refresh", func(context.Context, string) (string, error) { return "", nil }); err != nil {
 			return nil, err

@@ -39,6 +39,8 @@ type runningStep struct {
 	innerSteps stepScope
 	// text keeps the incomplete character at the end of this step's chunks, so that parallel steps can't split it.
 	text streamedText
+	// ownCalls numbers the calls of methods from the start, so that each run of the function finds the calls of earlier runs.
+	ownCalls callCounter
 	// denial is set if a step or a call of the function was refused. The mutex of the steps protects it.
 	denial error
 
@@ -55,6 +57,9 @@ type runningStep struct {
 func newRunningStep(step *methodStep) *runningStep {
 	run := &runningStep{methodStep: step, scope: step.scope}
 	run.innerSteps.owner = run
+	step.calls.mu.Lock()
+	defer step.calls.mu.Unlock()
+	run.ownCalls.stepID, run.ownCalls.counts = step.calls.stepID, maps.Clone(step.calls.counts)
 	return run
 }
 
@@ -66,11 +71,14 @@ func (step *methodStep) setID(call uuid.UUID) {
 	step.calls.stepID = step.id.String()
 }
 
-// childCounters is the position of a step in its child runs. The counters continue in each run of the function, so a stored error
-// needs them: a later attempt skips the failed run, and the next run must still find its own children.
+// childCounters is the position of a step in its runs of workflows and its calls of shared methods, which each run of the function
+// starts anew. A stored error needs it, because a later attempt skips the failed run. In the errors of release 0.4.0, Calls counts
+// the calls of all methods.
 type childCounters struct {
 	NextIndex int32          `json:"next_index"`
 	Calls     map[string]int `json:"calls,omitempty"`
+	// FailedRuns contains the failed calls that the next run of the function continues.
+	FailedRuns []string `json:"failed_runs,omitempty"`
 	// Inner contains the counters of the inner steps that have no outcome, because their functions run again too.
 	Inner []innerCounters `json:"inner,omitempty"`
 }
@@ -85,7 +93,13 @@ type innerCounters struct {
 func (s *methodSteps) counters(step *methodStep) *childCounters {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return new(step.counters())
+	c := step.counters()
+	for _, f := range s.failedCalls {
+		if f.owner != nil && f.owner.retries(step) && !f.isSettled.Load() {
+			c.FailedRuns = append(c.FailedRuns, f.runID)
+		}
+	}
+	return &c
 }
 
 func (step *methodStep) counters() childCounters {
@@ -108,6 +122,10 @@ func (s *methodSteps) restoreCounters(step *methodStep, c *childCounters) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	step.restoreCounters(uuid.MustParse(CallID(s.task)), *c) // reserve has checked the ID
+	for _, id := range c.FailedRuns {
+		skipped := &runningStep{methodStep: step, innerSteps: stepScope{hasEnded: true}}
+		s.failedCalls = append(s.failedCalls, &failedCall{childCall: &childCall{runID: id}, owner: skipped})
+	}
 }
 
 func (step *methodStep) restoreCounters(call uuid.UUID, c childCounters) {
@@ -134,7 +152,7 @@ func (step *methodStep) restoreCounters(call uuid.UUID, c childCounters) {
 //nolint:contextcheck // withContext wraps ctx
 func (s *methodSteps) runFunction(ctx context.Context, run *runningStep, fn stepFunc) (result stepResult, err error) {
 	task, goroutine := s.task.withContext(ctx), goroutineID()
-	task.step, task.childCount, task.classCalls = run, &run.childCount, &run.calls
+	task.step, task.childCount, task.classCalls = run, &run.childCount, &run.ownCalls
 	s.mu.Lock()
 	previous := s.byGoroutine[goroutine]
 	s.byGoroutine[goroutine], run.hasPassingErrors = task, false

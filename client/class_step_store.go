@@ -83,7 +83,8 @@ type methodStep struct {
 
 	outer *methodStep // nil for a step of the method
 	id    uuid.UUID
-	// childCount and calls continue in each run of the function.
+	// childCount and calls continue in each run of the function; see [childCounters]. hasCalls is true once it has called a method.
+	hasCalls   atomic.Bool
 	childCount atomic.Int32
 	calls      callCounter
 

@@ -70,19 +70,33 @@ func (n *node) reviewChildren(r *run) bool {
 	if r.isMethod() && !r.isRetry && !continuesCall {
 		return len(children) > 0
 	}
-	remaining := len(children)
 	for name, child := range children {
-		isFailed := child.hasEnded && child.output == nil && (child.failure != "" || r.timer != nil && continuesCall)
-		switch {
-		case !isFailed || r.steps.hasFailedCall(child.id):
-		case r.isMethod() && child.isMethod() && !child.runsAtMostOnce():
-			child.isContinued = true
-		case !child.isSpent && !child.hasAtMostOnceWork(): // such work can begin after its end
-			delete(n.children, name)
-			remaining--
+		if child.failure != "" || r.timer != nil && continuesCall { // only the next try of a timer repeats cancelled children
+			n.releaseChild(r, name, child)
 		}
 	}
-	return remaining > 0
+	return len(n.childrenOf(r)) > 0
+}
+
+// releaseChild lets the next trigger of r continue a child that has ended without a result, or start it anew, unless r has gone on
+// after its failure.
+func (n *node) releaseChild(r *run, name childName, child *run) {
+	switch {
+	case !child.hasEnded || child.output != nil || r.steps.hasFailedCall(child.id):
+	case r.isMethod() && child.isMethod() && !child.runsAtMostOnce():
+		child.isContinued = true
+	case !child.isSpent && !child.hasAtMostOnceWork(): // such work can begin after its end
+		delete(n.children, name)
+	}
+}
+
+// retryCall releases a failed call of a step that r retries.
+func (n *node) retryCall(r *run, runID string) {
+	for name, child := range n.childrenOf(r) {
+		if child.id == runID && child.failure != "" {
+			n.releaseChild(r, name, child)
+		}
+	}
 }
 
 // keepChildren drops the children that the next try of a timer doesn't find, after the try r has failed. It returns an error if too

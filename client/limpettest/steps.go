@@ -207,6 +207,10 @@ func (s memberService) PutStep(_ context.Context, request *limpetv1.PutStepReque
 		if res.IsStale = !r.isExecuting(request.GetAttempt()); res.GetIsStale() && !s.acceptsLateResult(r, request) {
 			return
 		}
+		if request.GetStep().GetStatus() == limpetv1.MethodStep_CALL_RETRIED {
+			s.retryCall(r, request.GetStep().GetName())
+			return
+		}
 		kills := s.stepKill.matches(request.GetStep())
 		if !kills || !s.stepKill.isBeforeStoring {
 			res.Earlier, err = r.steps.put(request.GetStep())
