@@ -20,8 +20,8 @@ type RestoreOptions struct {
 	Era int64
 	// Level is the level of the cluster's rules. It is ignored if the level of the state is higher.
 	Level int
-	// Wall is the current date in Unix nanoseconds.
-	Wall int64
+	// Wall is the current date, and SavedWall the date of the saved state, in Unix nanoseconds.
+	Wall, SavedWall int64
 	// Actor, Action and Why are stored in the audit log. Why is also stored as the reason why the leases of workers
 	// are suspect, and why attempts have ended.
 	Actor, Action string
@@ -51,7 +51,7 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) []state.ValueWrite {
 	if s.Has(feature.CurrentKeep) { // any key may have been used since the state was saved
 		s.RestartKeep()
 	}
-	m.beginDoubt(max(by.Wall, s.Wall()))
+	m.beginDoubt(by.SavedWall, max(by.Wall, s.Wall()))
 	m.forgetStepStreams()
 	var live, suspect []*state.Worker
 	var held []state.TaskRunID

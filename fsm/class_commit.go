@@ -115,7 +115,7 @@ func planCommit(s state.View, id state.KeyID, old *state.StoredKey, c *limpetv1.
 	next := &state.StoredKey{ID: id, UpdatedWall: s.Wall()}
 	if old != nil && !c.GetDestroy() {
 		next.ID, next.Version, next.Values, next.Lists, next.Timers = old.ID, old.Version, old.Values, old.Lists, old.Timers
-		next.Folder, next.Note = s.FolderOf(old), noteAfterCommit(old, run)
+		next.Folder, next.Note = s.FolderOf(old), noteAfterCommit(s, old, run)
 	}
 	if c.GetKeepMs() > 0 {
 		setExpiry(s, next, s.Now().Add(time.Duration(c.GetKeepMs())*time.Millisecond))

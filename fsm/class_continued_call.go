@@ -136,13 +136,19 @@ func (m *Machine) planContinuation(c *limpetv1.TriggerRuns, p *runPlan) *Refusal
 	switch {
 	case a != nil && !needsNewCall(a.Tasks[0]): // an operator has retried it, or it has become spent
 		p.existingRun = failed.Run
-	case x.isReplaced:
+	case x.isReplaced && a != nil && hasWorkThatRunsOnce(a): // a deploy has added at_most_once since the failure
+		p.existingRun = failed.Run
+	case x.isReplaced && a != nil:
 	case !isWhole && (failed.HasBegun() || a != nil && a.HasStepsOrCalls()):
 		p.existingRun = failed.Run
 	case isWhole && s.PayloadBytes()+a.Size() > s.MaxPayloadBytes():
 		return refuse(CodeExhausted, "child_key", p.spec.GetChildKey(), cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
 	}
 	return nil
+}
+
+func hasWorkThatRunsOnce(a *state.Archived) bool {
+	return a.Run.HasSpentChild || slices.ContainsFunc(a.Steps, func(x *state.DurableStep) bool { return x.IsAtMostOnce })
 }
 
 // findFailedCallAgain is called if a trigger returns an existing run. If that is a failed call which can't be continued, all triggers
@@ -178,13 +184,15 @@ func (m *Machine) continueCall(x *continuedCall, r *state.Run) {
 	if x == nil || x.isReplaced || x.record == nil {
 		return
 	}
+	t, calls := s.MustTaskRun(r.Tasks[0]), callsForNextRun(s.View, x.record.Children)
 	if old, isInState := s.Run(x.run); isInState {
 		continued := *old
 		continued.Continuation = &state.Continuation{CallID: r.Continuation.CallID, Next: r.ID}
 		s.SetRun(&continued)
+	} else {
+		markUnknownCalls(s.View, calls)
 	}
-	t := s.MustTaskRun(r.Tasks[0])
-	m.takeOver(t, stepsForNextTry(slices.Values(x.record.Steps)), callsForNextRun(s.View, x.record.Children))
+	m.takeOver(t, stepsForNextTry(slices.Values(x.record.Steps)), calls)
 	if r.HasSpentChild || hasAtMostOnceStep(s.View, t.ID) {
 		m.markCallsAbove(r)
 	}
@@ -210,6 +218,18 @@ func callsForNextRun(s state.View, children []*state.ChildKey) (calls []state.Ti
 		}
 	}
 	return calls
+}
+
+// markUnknownCalls changes the calls from a record that have left the state too, because they can have failed since the record was
+// written. A trigger then reads their own records. A method that runs at most once is always found.
+func markUnknownCalls(s state.View, calls []state.TimerCall) {
+	for i := range calls {
+		call := &calls[i]
+		method := MethodOfChild(s, &state.ChildKey{Key: call.Key})
+		if _, isInState := s.Run(call.Run); !isInState && !call.IsReplaceable && method != nil && !IsAtMostOnceMethod(method) {
+			call.IsReplaceable, call.HasBegun = true, true
+		}
+	}
 }
 
 // latestContinuation returns the last of the runs that continue r one after the other, or nil if one of them has left the state.

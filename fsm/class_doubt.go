@@ -24,20 +24,20 @@ import (
 // A call in doubt runs as usual until it would begin a step or a method that runs at most once. Then it is held, and gives up its
 // turn, until an operator has checked that work:
 //
-//	release      The original hasn't begun it, and so nothing later either. The doubt ends, and the work runs.
+//	release      Neither this work nor later work of the call has taken effect. The doubt ends, and the work runs.
 //	interrupt    The step counts as begun by an earlier attempt, or the method fails. The call's next such step is held again.
 
-// beginDoubt is called by a restore at the date wall.
-func (m *Machine) beginDoubt(wall int64) {
+// beginDoubt is called by a restore at the date wall, for a state of the date saved.
+func (m *Machine) beginDoubt(saved, wall int64) {
 	s := m.st
 	if !s.Has(feature.CallsInDoubt) {
 		return
 	}
-	s.SetRestoredWall(wall)
+	s.SetRestoreDates(saved, wall)
 	for _, old := range slices.Collect(s.Runs(false)) {
 		if !old.Status.Final() && !old.FreesKey() {
 			r := *old
-			r.Doubt += max(1, time.Duration(wall-r.CreatedWall))
+			r.Doubt += max(1, time.Duration(wall-max(saved, r.CreatedWall)))
 			s.SetRun(&r)
 		}
 	}
@@ -48,7 +48,7 @@ func doubtOfTimer(s state.View, t *state.KeyTimer) time.Duration {
 	if t.Era == s.Era() || t.DueWall > s.RestoredWall() {
 		return t.Doubt
 	}
-	return t.Doubt + max(1, time.Duration(s.RestoredWall()-t.DueWall))
+	return t.Doubt + max(1, time.Duration(s.RestoredWall()-max(s.SavedWall(), t.DueWall)))
 }
 
 // passDoubtToTimer completes a timer that the commit of a run sets. The ID is empty for an import.
@@ -59,6 +59,7 @@ func passDoubtToTimer(s state.View, t *state.KeyTimer, run state.RunID) {
 	t.Era = s.Era()
 	if r, ok := s.Run(run); ok {
 		t.Doubt = max(0, r.Doubt-max(0, time.Duration(t.DueWall-s.Wall())))
+		t.HasNewID = t.Doubt > 0
 	}
 }
 

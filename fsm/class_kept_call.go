@@ -71,9 +71,8 @@ func endsSpent(s state.View, t *state.TaskRun) bool {
 
 // canBeContinued reports whether a new run in the place of the call t would get its steps and calls.
 func canBeContinued(s state.View, t *state.TaskRun) bool {
-	r := s.MustRun(t.Run)
-	parent, hasParent := s.TaskRun(r.ParentTaskRun)
-	return s.Has(feature.ContinuedCalls) && (r.KeptBy != "" || hasParent && s.IsCall(parent)) && !isDeclaredAtMostOnce(s.Task(t))
+	parent, hasParent := s.TaskRun(s.MustRun(t.Run).ParentTaskRun) // a parent that has left the state starts no new run
+	return s.Has(feature.ContinuedCalls) && (!hasParent || s.IsCall(parent)) && !isDeclaredAtMostOnce(s.Task(t))
 }
 
 // endCallOfAnotherKey is called when the run r has ended.

@@ -28,7 +28,7 @@ func (m *Machine) putNote(c *limpetv1.PutNote) (Result, *Refusal) {
 	} else if keep := s.ClassKeep(t.Tenant, id.Space()); keep > 0 && keep != state.Forever {
 		setExpiry(s.View, &next, s.Now().Add(keep))
 	}
-	next.Note = &state.KeyNote{Run: t.Run, JSON: c.GetNote()}
+	next.Note = &state.KeyNote{CallID: CallID(s.View, s.MustRun(t.Run)), JSON: c.GetNote()}
 	if why := checkRoomForState(s.View, id, storedGrowth{}.add(s.View, old, &next)); why != nil {
 		return Result{}, refuseWithReason(CodeExhausted, "key", id.Name(), *why)
 	}
@@ -40,8 +40,11 @@ func (m *Machine) putNote(c *limpetv1.PutNote) (Result, *Refusal) {
 }
 
 // noteAfterCommit returns the note that the key k keeps after the commit of a run.
-func noteAfterCommit(k *state.StoredKey, run state.RunID) *state.KeyNote {
-	if k.Note == nil || k.Note.Run == run {
+func noteAfterCommit(s state.View, k *state.StoredKey, run state.RunID) *state.KeyNote {
+	if k.Note == nil {
+		return nil
+	}
+	if r, ok := s.Run(run); ok && k.Note.CallID == CallID(s, r) {
 		return nil
 	}
 	return k.Note

@@ -52,7 +52,7 @@ func changeTimers(s state.View, timers []state.KeyTimer, c *limpetv1.Commit, run
 			if run == "" {
 				t.CallID, t.WasTriedBeforeImport = x.GetCallId(), x.GetCallId() != ""
 			} else { // the ID exists before the first try, so a timer that runs again after a restore has it too
-				t.CallID = ids.Derive(string(run), "timer/"+t.Name)
+				t.CallID = newTimerCallID(s, run, t.Name)
 			}
 		}
 		if t.DueWall = x.GetAtUnixMs() * int64(time.Millisecond); t.DueWall == 0 {
@@ -67,6 +67,19 @@ func changeTimers(s state.View, timers []state.KeyTimer, c *limpetv1.Commit, run
 	}
 	slices.SortStableFunc(next, func(a, b state.KeyTimer) int { return cmp.Compare(a.DueWall, b.DueWall) })
 	return next
+}
+
+// newTimerCallID returns the call ID of a timer that a run sets. It doesn't depend on which try of a timer that run is.
+func newTimerCallID(s state.View, run state.RunID, name string) string {
+	if !s.Has(feature.CallsInDoubt) {
+		return ids.Derive(string(run), "timer/"+name)
+	}
+	r := s.MustRun(run)
+	if !r.IsTimerCall() {
+		return ids.Derive(CallID(s, r), "timer/"+name)
+	}
+	// An import can give the timers of two keys one ID.
+	return ids.Derive(cmp.Or(CallID(s, r), string(run)), "timer/"+name+"\x00"+string(r.Sticky.ID))
 }
 
 // cancelRunsOfRemovedTimers is called after next has replaced old. Each can be nil. The run of a timer may wait behind the call
@@ -121,12 +134,16 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer, seq state.
 		m.setKeyTimer(id, i, t)
 		return
 	}
+	if p.doubt = doubtOfTimer(m.st.View, &t); p.doubt > 0 {
+		t.HasNewID = t.HasNewID || t.CallID == ""
+		p.hasNewID = t.HasNewID
+	}
 	if m.st.Has(feature.TimerCallIDs) {
 		t.CallID = cmp.Or(t.CallID, string(t.Run), p.spec.GetRunId())
 	}
 	t.Run, t.IsRunning, t.Problem = state.RunID(p.spec.GetRunId()), true, nil
 	m.setKeyTimer(id, i, t) // first, because the run can end at once
-	p.position, p.doubt = seq, doubtOfTimer(m.st.View, &t)
+	p.position = seq
 	m.startRun(id.Tenant(), &p)
 	m.passStepsToTry(id, t.Run)
 }

@@ -174,10 +174,11 @@ func (m *Machine) replayPlannedRun(p *ReplayPlan, past pastRuns) []string {
 		switch run := past.findRun(s.View, string(r.Tenant), string(child.Run)); {
 		case child.key == "":
 		case run != nil && IsReplacedInRetry(past.recordOf(s.View, run)):
-			if !continuesCalls(s.View, p.Record.Tasks[0]) {
-				s.ForgetChildKey(child.key, child.Run)
-			} else if _, isMarked := s.FailedChild(child.key); !isMarked { // it has failed after its parent had left the state
-				s.MarkChildKey(child.key, child.Run, false)
+			// Without a mark, it may have ended after its parent had left the state, and its record doesn't list its calls.
+			mark, isMarked := s.FailedChild(child.key)
+			_, isInState := s.Run(child.Run)
+			if s.ForgetChildKey(child.key, child.Run); continuesCalls(s.View, p.Record.Tasks[0]) {
+				s.MarkChildKey(child.key, child.Run, mark.HasBegun() || !isMarked && !isInState)
 			}
 		default:
 			if s.Has(feature.KeptCalls) { // otherwise, the mark of an earlier failure would remove the key after a failed attempt

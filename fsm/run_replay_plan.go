@@ -63,6 +63,8 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 		return reject(cause.Because(cause.CommitNotRepeated))
 	case r.IsTimerCall():
 		return reject(cause.Because(cause.TimerNotRepeated, r.Sticky.Timer))
+	case r.Status != state.Completed && isFailureKept(s, r.ParentTaskRun, r.ID):
+		return reject(cause.Because(cause.CallFailureKept, string(r.ParentRun)))
 	case r.ContinuedBy() != "":
 		return reject(cause.Because(cause.CallWasContinued, string(r.ContinuedBy())))
 	case !r.Status.Final() && (isRetry || endedBy != 0):
@@ -115,7 +117,7 @@ func IsReplacedInRetry(child *state.Archived) bool {
 	if !r.Unrecorded || len(r.Tasks) != 1 || (r.Status != state.Failed && r.Status != state.Cancelled) {
 		return false
 	}
-	return !r.HasSpentChild && !slices.ContainsFunc(child.Steps, func(x *state.DurableStep) bool { return x.IsAtMostOnce })
+	return !hasWorkThatRunsOnce(child)
 }
 
 // chooseFailedTasks chooses the tasks of a retry. own contains the planned run, and s all runs in the state.

@@ -308,7 +308,7 @@ func (m *Machine) cancelTasks(c *limpetv1.CancelTasks, why cause.End) (Result, *
 	}
 	for i := 0; i < len(todo) && c.GetIsByTicket() && s.Has(feature.GuardedCalls); i++ {
 		// The user could approve the payment again otherwise.
-		if t := todo[i]; !t.Status.Final() && (s.MustRun(t.Run).HasSpentChild || hasAtMostOnceStep(s.View, t.ID)) {
+		if t := todo[i]; !t.Status.Final() && (s.MustRun(t.Run).HasSpentChild || s.MustRun(t.Run).Doubt > 0 || hasAtMostOnceStep(s.View, t.ID)) {
 			return Result{}, refuse(CodeConflict, "run", string(t.Run), cause.CallBegunAtMostOnce)
 		}
 	}

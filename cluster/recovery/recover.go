@@ -262,8 +262,8 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	r.writeValues(r.machine.ContinueAfterRestore(fsm.RestoreOptions{
 		ClusterID: r.clusterID, Former: former, Era: newEraNumber(old.Era()), Level: feature.Restore.Level(), Action: "recover",
-		Wall: time.Now().UnixNano(),
-		Why:  cause.Because(cause.ClusterRecovered, strconv.Itoa(r.nodeCount)),
+		Wall: time.Now().UnixNano(), SavedWall: old.Wall(),
+		Why: cause.Because(cause.ClusterRecovered, strconv.Itoa(r.nodeCount)),
 	}))
 	return r, errors.Join(r.saveValues(r.machine.View().ValuesID()), r.history.Flush())
 }

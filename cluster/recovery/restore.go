@@ -89,8 +89,8 @@ func adaptBackupState(b *backup.File, now state.View, actor string) (RestoredSta
 	m := fsm.Fork(s.View)
 	writes := m.ContinueAfterRestore(fsm.RestoreOptions{
 		ClusterID: now.ClusterID(), Former: now.FormerIDs(), Era: newEraNumber(now.Era(), s.Era()), Level: now.Level(), Actor: actor, Action: "snapshot restore",
-		Wall: time.Now().UnixNano(),
-		Why:  cause.Because(cause.ClusterRestored, b.Taken.UTC().Format(time.RFC3339)),
+		Wall: time.Now().UnixNano(), SavedWall: b.Taken.UnixNano(),
+		Why: cause.Because(cause.ClusterRestored, b.Taken.UTC().Format(time.RFC3339)),
 	})
 	m.KeepRevoked(now)
 	if b.ClusterID == now.ClusterID() || slices.Contains(now.FormerIDs(), b.ClusterID) {

@@ -23,8 +23,10 @@ func newListHeldCalls(c *client) *cobra.Command {
 		long: `List the calls that are held after a restore. Each is about to begin a step or a method that runs at most once, and may
 have begun it already, between the backup and the restore.
 
-Check whether that work has taken effect, for example by asking your bank for STEP-ID. Then use "limpet step release" for the
-calls whose work hasn't, and "limpet step interrupt" for the others. The other calls of their keys go on meanwhile.`,
+Check whether each call has had an effect since the backup, in this step or in a later one such as a fallback. For example, ask
+your bank for the key's payments, or for STEP-ID. A call that was created after the restore has no STEP-ID, because it may have
+had another one the first time. Then use "limpet step release" for the calls without an effect, and "limpet step interrupt" for
+the others. The other calls of their keys go on meanwhile.`,
 		example: "  limpet step held\n  limpet step held -o json",
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.HeldCall, string, error) {
 			calls, err := listHeldCalls(ctx, a)
@@ -33,7 +35,7 @@ calls whose work hasn't, and "limpet step interrupt" for the others. The other c
 		emptyText: "no calls are held",
 		header:    "RUN KEY METHOD TIMER STEP STEP-ID",
 		row: func(x *limpetv1.HeldCall) []string {
-			return []string{x.GetRun(), x.GetKey(), x.GetMethod(), orDash(x.GetTimer()), cmp.Or(x.GetStep(), "(whole method)"), x.GetStepId()}
+			return []string{x.GetRun(), x.GetKey(), x.GetMethod(), orDash(x.GetTimer()), cmp.Or(x.GetStep(), "(whole method)"), orDash(x.GetStepId())}
 		},
 	}
 	cmd := l.command(c)
@@ -56,8 +58,8 @@ func listHeldCalls(ctx context.Context, a limpetv1.AdminClient) (all []*limpetv1
 func newReleaseSteps(c *client) *cobra.Command {
 	return newSettleCommand(c, false, "let the held work of %s run", "released", &cobra.Command{
 		Use: "release [RUN...]", Short: "Let held calls run the work that they haven't begun before the restore",
-		Long: `Let held calls run their step or method. Use it only for calls whose work has not taken effect since the backup, because a
-payment would be made twice otherwise. The calls are no longer in doubt, so their later steps aren't held.
+		Long: `Let held calls run their step or method. Use it only for calls that have had no effect since the backup, neither in this step nor
+in a later one, because a payment would be made twice otherwise. The calls are no longer in doubt, so their later steps aren't held.
 "limpet step held" lists the calls.`,
 		Example: "  limpet step release 01978f 01979a\n  limpet step release --all",
 	})

@@ -576,6 +576,7 @@ const (
 	ForgottenCallUnknown  Code = "STEP_UNKNOWN/CALL"
 	CallAfterEnd          Code = "STEP_CALL_AFTER_TRY/METHOD"
 	CallRecordNeeded      Code = "CALL_RECORD_NEEDED"
+	CallFailureKept       Code = "CALL_FAILURE_KEPT"
 	CallWasContinued      Code = "CALL_WAS_CONTINUED"
 	TimerCallsTooMany     Code = "TIMER_HALTED/CALLS"
 	StepFolderGone        Code = "STEP_FOLDER_GONE"

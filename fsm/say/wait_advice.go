@@ -188,7 +188,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.StepInDoubt: {
 		Blocked, stepInDoubtText, "an operator releases the call, or marks its work as interrupted", diagnosticCommand("limpet step held"),
-		"A restored backup doesn't know what has happened since it was taken. Check whether the step or method has taken effect, for example by its ID at your bank. If it hasn't, use `limpet step release RUN`, and otherwise `limpet step interrupt RUN`. The key's other calls go on meanwhile.",
+		"A restored backup doesn't know what has happened since it was taken. Check whether the call has had an effect since then, for example at your bank. If it hasn't, use `limpet step release RUN`, and otherwise `limpet step interrupt RUN`. The key's other calls go on meanwhile.",
 	},
 	cause.MethodInDoubt: {Blocked, methodInDoubtText, "an operator releases the call, or marks its work as interrupted", diagnosticCommand("limpet step held"), ""},
 	cause.CrashPause: {

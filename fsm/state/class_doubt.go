@@ -14,10 +14,17 @@ import (
 //go:noinline
 func (v View) RestoredWall() int64 { return tablesOf(v).restoredWall }
 
-// SetRestoredWall sets the result of [View.RestoredWall].
+// SavedWall returns the date of the state that the latest restore has restored.
 //
 //go:noinline
-func (s *State) SetRestoredWall(wall int64) { tablesOf(s.View).restoredWall = wall }
+func (v View) SavedWall() int64 { return tablesOf(v).savedWall }
+
+// SetRestoreDates sets the results of [View.SavedWall] and [View.RestoredWall].
+//
+//go:noinline
+func (s *State) SetRestoreDates(saved, restored int64) {
+	tablesOf(s.View).savedWall, tablesOf(s.View).restoredWall = saved, restored
+}
 
 // IsHeldInDoubt reports whether a call waits for an operator. Its reason then names the step, unless the whole method is held.
 func (t *TaskRun) IsHeldInDoubt() bool {

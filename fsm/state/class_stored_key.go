@@ -40,15 +40,15 @@ type StoredKey struct {
 	Note *KeyNote
 }
 
-// KeyNote is JSON that the call Run has stored with its key; see fsm/class_note.go.
+// KeyNote is JSON that a call has stored with its key; see fsm/class_note.go.
 type KeyNote struct {
-	Run  RunID
-	JSON string
+	CallID string
+	JSON   string
 }
 
 // Fields implements codec.Object.
 func (n *KeyNote) Fields(c *codec.Codec) {
-	codec.Str(c, 1, &n.Run)
+	codec.Str(c, 1, &n.CallID)
 	codec.Str(c, 2, &n.JSON)
 }
 
@@ -150,6 +150,8 @@ type KeyTimer struct {
 	// Doubt is like [Run.Doubt]. It includes all restores up to Era, in which the timer was set or last tried. Since level 11.
 	Doubt time.Duration
 	Era   int64
+	// HasNewID is like [Run.HasNewID].
+	HasNewID bool
 }
 
 // TimerCall is a call that an earlier try of a timer has made.
@@ -203,6 +205,7 @@ func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Subs(c, 14, &t.Calls)
 	codec.Num(c, 15, &t.Doubt)
 	codec.Num(c, 16, &t.Era)
+	codec.Flag(c, 17, &t.HasNewID)
 }
 
 // deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.

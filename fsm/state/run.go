@@ -132,6 +132,8 @@ type Run struct {
 	// Doubt is 0 unless the run may have been done between a backup and its restore. It is how long before the restore that can have
 	// happened; see fsm/class_doubt.go.
 	Doubt time.Duration
+	// HasNewID is true if the run is in doubt, and its call ID was made after the restore. So its steps had other IDs in the original.
+	HasNewID bool
 	// CleanupRun is the latest run that frees the state of this run, or empty.
 	CleanupRun RunID
 	// ReleasedFrom is the worker that may have state of the run although the pin was removed. It is empty after the
@@ -206,6 +208,7 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Str(c, 86, &r.KeptBy)
 	codec.Opt(c, 87, &r.Continuation)
 	codec.Num(c, 88, &r.Doubt)
+	codec.Flag(c, 89, &r.HasNewID)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all

@@ -85,6 +85,7 @@ type snapshotHeader struct {
 	MovedByRestores int64
 	RestoredAt      Instant
 	RestoredWall    int64
+	SavedWall       int64
 }
 
 // Fields implements codec.Object.
@@ -104,6 +105,7 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 13, &h.MovedByRestores)
 	codec.Num(c, 14, &h.RestoredAt)
 	codec.Num(c, 15, &h.RestoredWall)
+	codec.Num(c, 16, &h.SavedWall)
 }
 
 // visitRecords visits all objects of the state in the order of a snapshot.
@@ -113,7 +115,7 @@ func (v View) visitRecords(visit recordVisitor) error {
 		Format: snapshotFormat(t.level), Seq: t.seq, Instant: t.stamp.Instant, Wall: t.stamp.Wall, ClusterID: t.clusterID,
 		Level: int64(t.level), Era: t.era, Former: t.formerIDs, LastFence: t.lastFence,
 		ValueChanges: t.valueChanges, ValueBytes: int64(t.storedTotal.DiskBytes), ValueSum: t.storedTotal.diskSum,
-		MovedByRestores: t.movedByRestores, RestoredAt: t.restoredAt, RestoredWall: t.restoredWall,
+		MovedByRestores: t.movedByRestores, RestoredAt: t.restoredAt, RestoredWall: t.restoredWall, SavedWall: t.savedWall,
 	}); err != nil {
 		return err
 	}

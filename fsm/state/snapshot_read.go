@@ -97,7 +97,7 @@ func (in *snapshotLoader) loadHeader(body []byte) error {
 		}
 	}
 	tablesOf(in.s.View).movedByRestores, tablesOf(in.s.View).restoredAt = h.MovedByRestores, h.RestoredAt
-	tablesOf(in.s.View).restoredWall = h.RestoredWall
+	tablesOf(in.s.View).savedWall, tablesOf(in.s.View).restoredWall = h.SavedWall, h.RestoredWall
 	tablesOf(in.s.View).level, tablesOf(in.s.View).era, tablesOf(in.s.View).formerIDs = int(h.Level), h.Era, h.Former
 	tablesOf(in.s.View).lastFence, tablesOf(in.s.View).valueChanges = h.LastFence, h.ValueChanges
 	tablesOf(in.s.View).seq, tablesOf(in.s.View).stamp, tablesOf(in.s.View).clusterID = max(h.Seq, in.seq), Stamp{Instant: h.Instant, Wall: h.Wall}, h.ClusterID

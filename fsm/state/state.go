@@ -30,6 +30,7 @@ type tables struct {
 	era          int64    // see [View.Era]; 0 for the first era
 	formerIDs    []string // IDs of the cluster before it was recovered
 	lastFence    int64    // the highest fence that a sticky key has had
+	savedWall    int64    // the date of the restored state
 	restoredWall int64    // the date of that beginning, or 0
 	restoredAt   Instant  // the beginning of the era, or 0 if that was below level 11
 	settings     settings.Settings

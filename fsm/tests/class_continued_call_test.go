@@ -57,6 +57,16 @@ func TestRetryContinuesAFailedCall(t *testing.T) {
 			wallet + "step wallet.a pay 1\nfail wallet.a\narchive\nfail kid.a\narchive" + retry +
 				"\ntrigger found c.a sticky=c/3 parent=again.a key=k\n? call-id found => wallet\n? method-steps found.a => pay#1=1@-1",
 		},
+		{
+			"and with a call that has failed after it has left the memory",
+			wallet + "step wallet.a pay started\nfail kid.a\narchive\nfail wallet.a\narchive" + retry +
+				"\ntrigger found c.a sticky=c/3 parent=again.a key=k\n? call-id found => wallet\n? method-steps found.a => pay#1=started@-1",
+		},
+		{
+			"not after a deploy has made its method run at most once",
+			"step kid.a pay started\nfail kid.a\nworkflow c.a NONE a:key=input.key;turns;stored;reassignments=0" + retry + findsKid,
+		},
+		{"an operator can't retry it after a fallback", pays + "step order.b kid failed\nretry kid\n? refusal => CONFLICT...CALL_FAILURE_KEPT"},
 		{"with its fallback", wallet + "fail wallet.a\nstep kid.a wallet failed\nfail kid.a" + retry + findsWallet},
 		{"with a late result", "fail kid.a" + retry + "\nstep kid.a pay 1 0 one" + hasReceipt},
 		{"with its ID, if it has no steps and its record is gone", "fail kid.a\narchive\nlose-history" + retry + continuesKid},

@@ -48,6 +48,7 @@ func TestCallInDoubtIsHeldAtAStepThatRunsAtMostOnce(t *testing.T) {
 		{"an interrupted step doesn't begin", pays + "interrupt-held r\n" + pays + "? refusal => CONFLICT...STEP_WAS_INTERRUPTED"},
 		{"the step after it is held too", pays + "interrupt-held r\nstep r.a mail started\n? held => r:mail"},
 		{"a cancellation ends the hold", pays + "cancel r\n" + isFree + "retry r\n" + pays + isHeld},
+		{"a ticket can't cancel it", pays + "ticket-cancel r\n" + isHeld},
 		{"a second restore keeps it", pays + afterRestore + isHeld},
 		{"its calls are in doubt", "trigger kid c.a sticky=c/2 parent=r.a key=k\nstep kid.a pay started\n? held => kid:pay"},
 		{"not after its release", pays + "release-held r\ntrigger kid c.a sticky=c/2 parent=r.a key=k\nstep kid.a pay started\n" + isFree},
@@ -57,6 +58,20 @@ func TestCallInDoubtIsHeldAtAStepThatRunsAtMostOnce(t *testing.T) {
 			"trigger kid c.once sticky=c/2 parent=r.a key=k\ninterrupt-held kid\n? kid.once => FAILED...\nfail r.a\ntrigger again c.once sticky=c/2 parent=r.a key=k" + findsKid,
 		},
 	})
+}
+
+func TestOnlyCallsFromTheBackupKeepTheirIDs(t *testing.T) {
+	p := newStoredPlayer(t, classWithOptions+"trigger r c.a sticky=c/1\ncommit r.a timer:t=a/1h\nskip 3h"+afterRestore+`
+		name-timer c/1 t old
+		trigger kid c.a sticky=c/2 parent=old.a key=k
+		commit old.a timer:t=a/1s
+		sleep 1s
+		name-timer c/1 t next`)
+	for name, want := range map[string]bool{"old": false, "kid": true, "next": true} {
+		if r := p.m.Peek().MustRun(p.task(name + ".a").Run); r.HasNewID != want || r.Doubt == 0 {
+			t.Errorf("%s has the doubt %v and a new ID: %t, want %t", name, r.Doubt, r.HasNewID, want)
+		}
+	}
 }
 
 func TestTimersThatWereDueBeforeARestoreAreInDoubt(t *testing.T) {

@@ -30,6 +30,7 @@ func TestOnlyALibraryThatKnowsTheErrorsOfStepsLoadsThem(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newStepCall(t)
 		steps := []*limpetv1.MethodStep{
+			{Name: "slow", Count: 1, Status: limpetv1.MethodStep_CANCELLED, Error: "cancelled", Order: 4, IsKept: true},
 			{Name: "card", Count: 1, Status: limpetv1.MethodStep_RAISED, Value: `{"code":"no"}`, Error: "declined", Order: 1},
 			{Name: "post", Count: 1, Status: limpetv1.MethodStep_UNSTORABLE, Error: "a response", Order: 3},
 			{Name: "card", Count: 1, Status: limpetv1.MethodStep_DONE, Value: "1", Order: 2},
@@ -44,10 +45,12 @@ func TestOnlyALibraryThatKnowsTheErrorsOfStepsLoadsThem(t *testing.T) {
 			}
 		}
 		r := loadRequest(c.task, 0)
-		wantMessage(t, "an older library", c.load(r), &limpetv1.LoadStepsResponse{Steps: steps[2:], StoresErrors: true})
+		wantMessage(t, "an older library", c.load(r), &limpetv1.LoadStepsResponse{Steps: steps[3:], StoresErrors: true})
+		r.WithRaisedErrors = true
+		wantMessage(t, "a library of the previous release", c.load(r), &limpetv1.LoadStepsResponse{Steps: steps[1:], StoresErrors: true})
 		r.WithErrors = true
 		wantMessage(t, "a newer library", c.load(r), &limpetv1.LoadStepsResponse{Steps: steps, StoresErrors: true})
-		if got, want := c.statuses(), "card=RAISED post=UNSTORABLE card=DONE"; got != want {
+		if got, want := c.statuses(), "slow=CANCELLED card=RAISED post=UNSTORABLE card=DONE"; got != want {
 			t.Errorf("got the steps %s, want %s", got, want)
 		}
 	})

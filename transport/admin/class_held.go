@@ -46,6 +46,9 @@ func describeHeldCall(v state.View, t *state.TaskRun) *limpetv1.HeldCall {
 	if step := fsm.HeldStep(t); step != nil {
 		out.Step, out.StepId = titleWithCount(step.GetName(), step.GetCount()), ids.ForStep(out.GetStepId(), step.GetName(), step.GetCount())
 	}
+	if r.HasNewID { // a bank can't know this ID, even if the original has paid
+		out.StepId = ""
+	}
 	return out
 }
 

@@ -47,7 +47,8 @@ func (s *Service) LoadSteps(ctx context.Context, r *limpetv1.LoadStepsRequest) (
 	}
 	size := 0
 	for x := range view.MethodSteps(t.ID, r.GetAfter()) {
-		if x.ErrorKind != 0 && !r.GetWithErrors() || x.ErrorKind == state.StepCallFailed {
+		isKnown := x.ErrorKind == 0 || r.GetWithErrors() || r.GetWithRaisedErrors() && x.ErrorKind != state.StepCancelled
+		if !isKnown || x.ErrorKind == state.StepCallFailed {
 			continue
 		}
 		if size += x.Size(); size > maxStepPageBytes && len(out.GetSteps()) > 0 {

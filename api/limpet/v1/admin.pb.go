@@ -5985,7 +5985,8 @@ type HeldCall struct {
 	Timer string `protobuf:"bytes,4,opt,name=timer,proto3" json:"timer,omitempty"`
 	// The step that would run next; empty if the whole method runs at most once.
 	Step string `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
-	// The step's ID, which the program may have sent with a payment. Without a step, it is the call's ID.
+	// The step's ID, which the program may have sent with a payment. Without a step, it is the call's ID. It is empty if the
+	// call was created after the restore, because it may have had another ID the first time.
 	StepId        string `protobuf:"bytes,6,opt,name=step_id,json=stepId,proto3" json:"step_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

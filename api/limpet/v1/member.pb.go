@@ -2817,8 +2817,10 @@ type LoadStepsRequest struct {
 	After int64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
 	// True to check the attempt, and return no steps.
 	OnlyCheck bool `protobuf:"varint,5,opt,name=only_check,json=onlyCheck,proto3" json:"only_check,omitempty"`
-	// True if the library knows the statuses RAISED and UNSTORABLE. Otherwise, the answer omits them.
-	WithErrors    bool `protobuf:"varint,6,opt,name=with_errors,json=withErrors,proto3" json:"with_errors,omitempty"`
+	// True if the library knows only the errors RAISED and UNSTORABLE, as those of the previous release do.
+	WithRaisedErrors bool `protobuf:"varint,6,opt,name=with_raised_errors,json=withRaisedErrors,proto3" json:"with_raised_errors,omitempty"`
+	// True if the library knows all statuses of errors. Otherwise, the answer omits them.
+	WithErrors    bool `protobuf:"varint,7,opt,name=with_errors,json=withErrors,proto3" json:"with_errors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2884,6 +2886,13 @@ func (x *LoadStepsRequest) GetAfter() int64 {
 func (x *LoadStepsRequest) GetOnlyCheck() bool {
 	if x != nil {
 		return x.OnlyCheck
+	}
+	return false
+}
+
+func (x *LoadStepsRequest) GetWithRaisedErrors() bool {
+	if x != nil {
+		return x.WithRaisedErrors
 	}
 	return false
 }
@@ -5229,15 +5238,16 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x16\n" +
 	"\x06output\x18\x04 \x01(\tR\x06output\x12)\n" +
 	"\x06commit\x18\x05 \x01(\v2\x11.limpet.v1.CommitR\x06commit\"\x14\n" +
-	"\x12CommitCallResponse\"\xb8\x01\n" +
+	"\x12CommitCallResponse\"\xe6\x01\n" +
 	"\x10LoadStepsRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
 	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\x03R\x05after\x12\x1d\n" +
 	"\n" +
-	"only_check\x18\x05 \x01(\bR\tonlyCheck\x12\x1f\n" +
-	"\vwith_errors\x18\x06 \x01(\bR\n" +
+	"only_check\x18\x05 \x01(\bR\tonlyCheck\x12,\n" +
+	"\x12with_raised_errors\x18\x06 \x01(\bR\x10withRaisedErrors\x12\x1f\n" +
+	"\vwith_errors\x18\a \x01(\bR\n" +
 	"withErrors\"\xae\x01\n" +
 	"\x11LoadStepsResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12+\n" +

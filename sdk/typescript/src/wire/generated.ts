@@ -803,6 +803,7 @@ export interface LoadStepsRequest {
   proof: string;
   after: number;
   onlyCheck: boolean;
+  withRaisedErrors: boolean;
   withErrors: boolean;
 }
 
@@ -1780,7 +1781,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [3, 'proof', 'string', 'single'],
     [4, 'after', 'int', 'single'],
     [5, 'onlyCheck', 'bool', 'single'],
-    [6, 'withErrors', 'bool', 'single'],
+    [6, 'withRaisedErrors', 'bool', 'single'],
+    [7, 'withErrors', 'bool', 'single'],
   ],
   LoadStepsResponse: [
     [1, 'isStale', 'bool', 'single'],

@@ -1108,7 +1108,10 @@ export interface HeldCall {
   timer: string;
   /** The step that would run next; empty if the whole method runs at most once. */
   step: string;
-  /** The step's ID, which the program may have sent with a payment. Without a step, it is the call's ID. */
+  /**
+   * The step's ID, which the program may have sent with a payment. Without a step, it is the call's ID. It is empty if the
+   * call was created after the restore, because it may have had another ID the first time.
+   */
   stepId: string;
 }
 

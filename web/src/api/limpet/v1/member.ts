@@ -442,7 +442,9 @@ export interface LoadStepsRequest {
   after: string;
   /** True to check the attempt, and return no steps. */
   onlyCheck: boolean;
-  /** True if the library knows the statuses RAISED and UNSTORABLE. Otherwise, the answer omits them. */
+  /** True if the library knows only the errors RAISED and UNSTORABLE, as those of the previous release do. */
+  withRaisedErrors: boolean;
+  /** True if the library knows all statuses of errors. Otherwise, the answer omits them. */
   withErrors: boolean;
 }
 
