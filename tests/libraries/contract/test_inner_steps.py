@@ -366,10 +366,10 @@ def test_calls_belong_to_the_innermost_step(bed, one_caller, key):
     assert effects(wallet) == ["charge"] * 5
 
 
-def test_inner_step_that_a_loop_runs_again_makes_new_calls(bed, one_caller, key):
+def test_inner_step_that_a_loop_runs_again_finds_its_calls(bed, one_caller, key):
     charge = ask(bed.key_of(key.cls), draw("charge"))
     paying = tool(durable("pay", charge), durable("fee", charge, FAIL_ONCE))
-    assert values(one_caller, key, "run", fallback(paying, again(paying))) == ["charge1", "charge3"]
+    assert values(one_caller, key, "run", fallback(paying, again(paying))) == ["charge1", "charge2"]
 
 
 def test_retry_continues_a_failed_child_with_its_inner_steps(bed, one_caller, key):

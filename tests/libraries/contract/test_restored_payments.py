@@ -41,7 +41,9 @@ def test_restored_timers_pay_no_second_time(new_bed):
 
             wait_until(lambda: len(bed.ask("step", "held")) == 70, "all restored timers are held")
             assert len(payments()) == 70
-            check = subprocess.run([bed.cluster.program, "check"], env=bed.cluster.env, capture_output=True, check=False)
+            check = subprocess.run(
+                [bed.cluster.program, "check"], env=bed.cluster.env, capture_output=True, check=False
+            )
             assert b"70 call(s) that are held after a restore" in check.stdout
             assert limpet.blocking.call(Invoice.key("99").status) == "open"
 

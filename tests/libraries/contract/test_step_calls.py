@@ -63,8 +63,14 @@ def test_tries_of_a_timer_find_all_calls_but_shared_ones(bed, one_caller, key, w
 def test_failed_try_names_the_calls_that_it_has_found_and_the_cures(bed, one_caller, key, wallet):
     one_caller.lines(key, "run", timer(key, "t", "0s", ask(wallet, CHARGE), step("refuse", "not ready")))
     wait_for_failures(bed, one_caller, key, 2)
-    shown = str(bed.timers(key)["t"])
-    assert all(text in shown for text in ("not ready", wallet.key, "--call", "--timer", "shared"))
+
+    def read_error():
+        found = bed.timers(key)["t"]
+        error = bed.cluster.run("run", "get", found["run_id"], "-o", "json") if bed.has_nodes else found["problem"]
+        return "--call" in error and error  # the next try may be running
+
+    shown = wait_until(read_error, "a try had failed with the note")
+    assert all(text in shown for text in ("not ready", wallet.key, "--timer", "shared"))
     one_caller.lines(key, "run", step("cancel-timer", "t"))
     assert effects(wallet) == ["charge"]
 
@@ -148,11 +154,12 @@ def test_independent_step_lets_a_retry_continue_its_failed_call(one_caller, key,
     assert values(one_caller, key, "retried", mail, drawn("next"), FAIL_ONCE) == ["draft1", "send2", "next1"]
 
 
-def test_retry_does_not_continue_a_call_that_a_loop_has_replaced(one_caller, key, wallet):
-    charge = ask(wallet, CHARGE, FAIL_ONCE)
-    paying = again(durable("pay", charge, FAIL_ONCE))
-    assert values(one_caller, key, "retried", fallback(paying, paying)) == ["charge2"]
-    assert effects(wallet) == ["charge"] * 2
+def test_retried_step_finds_its_calls_and_continues_the_last_one(bed, one_caller, key, wallet):
+    card, bank = bed.key_of(key.cls), bed.key_of(key.cls)
+    declined, failing = caught(ask(card, CHARGE, FAIL_ONCE)), ask(bank, drawn("pay"), draw("mail"), FAIL_ONCE)
+    paying = again(durable("pay", declined, ask(wallet, CHARGE), failing))
+    assert values(one_caller, key, "run", fallback(paying, paying))[1:] == ["charge1", "pay1", "mail2"]
+    assert effects(card) == effects(wallet) == ["charge"]
 
 
 def test_retry_continues_a_failed_call_after_later_calls_of_its_key(one_caller, key, wallet):

@@ -63,14 +63,14 @@ def test_next_attempt_gets_the_errors_of_a_name_in_their_order(interruption):
     assert reports(key) == [["refused sold_out a", "error b", "log1", "pay3"]] * 2
 
 
-def test_loop_keeps_the_id_of_its_step_and_each_execution_finds_its_own_calls(interruption, key):
+def test_loop_keeps_the_id_and_the_calls_of_its_step(interruption, key):
     bank, key = key, interruption.key
     charge = ask(bank, draw("charge"))
     second = again(durable("pay", STEP_ID, charge, REPORT, *hold()))
     run = interruption.run(fallback(declined_once(key, "pay", STEP_ID, charge), drawn("refresh"), second), DONE)
-    step_id, found = f"id={id_of(run, 'pay')}", "values=charge2"
+    step_id, found = f"id={id_of(run, 'pay')}", "values=charge1"
     assert effects(key) == [step_id, "pay", "refresh", step_id, found, step_id, found]
-    assert effects(bank) == ["charge"] * 2
+    assert effects(bank) == ["charge"]
 
 
 @slow
@@ -127,7 +127,10 @@ def test_retry_does_not_go_on_after_an_undo(one_caller, key):
 @pytest.mark.parametrize("method", ["run", pytest.param("short", marks=pytest.mark.slow_with_fakes)])
 def test_tries_of_a_timer_get_all_errors_but_independent_ones(one_caller, key, method):
     key.set_steps("try", step("fail", "no") if method == "run" else step("wait", "never"))
-    mail, paying = caught(independent(declined_once(key, "mail"))), fallback(declined_once(key, "card"), drawn("wallet"))
+    mail, paying = (
+        caught(independent(declined_once(key, "mail"))),
+        fallback(declined_once(key, "card"), drawn("wallet")),
+    )
     one_caller.lines(key, "run", timer(key, "t", "0s", mail, paying, step("include", "try"), DONE, method=method))
     wait_for_lines(one_caller, key, 1)
     assert effects(key) == ["mail", "card", "wallet", "mail"]

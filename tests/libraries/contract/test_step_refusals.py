@@ -157,7 +157,12 @@ def test_new_step_with_at_most_once_waits_for_a_parallel_branch(one_caller, key,
     earlier = once("pay", draw("pay")), ask(wallet, draw("charge"), method="once")
     key.set_steps("first", *earlier, FAIL)
     branches = together(once("fee", draw("fee")), caught(step("sleep", "200"), draw("asks"), *earlier))
-    assert values(one_caller, key, "retried", step("include", "first"), branches) == ["fee1", "asks1", "pay1", "charge1"]
+    assert values(one_caller, key, "retried", step("include", "first"), branches) == [
+        "fee1",
+        "asks1",
+        "pay1",
+        "charge1",
+    ]
     assert effects(key) == ["pay", "asks", "fee"]
 
 

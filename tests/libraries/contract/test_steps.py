@@ -316,14 +316,14 @@ def test_calls_in_a_step_take_no_position_of_the_method(bed, one_caller, key):
     assert stored_lines(one_caller, account) == ["inside", "inside", "outside"]
 
 
-def test_step_that_runs_again_finds_its_calls_only_in_a_later_attempt(bed, one_caller, key):
+def test_step_that_runs_again_finds_its_calls(bed, one_caller, key):
     account = bed.key_of(key.cls)
     call = step("call", call=account.request("run", add("1")))
     one_caller.lines(key, "retried", durable("a", call, FAIL_ONCE))
     assert len(stored_lines(one_caller, account)) == 1
     loop = caught(durable("a", call, step("fail", "no"))), again(durable("a", call))
     one_caller.lines(key, "run", *loop, durable("b", call))
-    assert len(stored_lines(one_caller, account)) == 4
+    assert len(stored_lines(one_caller, account)) == 3
 
 
 @pytest.mark.parametrize("kind", [once, durable], ids=["at-most-once", "plain"])
