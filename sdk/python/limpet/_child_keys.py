@@ -7,6 +7,9 @@ attempt can be repeated after an upgrade.
 The position counts all calls of the method or step, so it changes if parallel branches make their calls in another
 order. So an attempt first loads the existing keys. Among equal calls, each call then takes the lowest existing position
 that this attempt hasn't used. If there is none, it takes a new position above them.
+
+A step with `retry` is the same work, so each execution of its function begins at the lowest positions again, and finds
+the calls of the earlier executions. Calls of shared methods only read, so their positions go on, and a step can poll.
 """
 
 import bisect
@@ -39,21 +42,28 @@ def index_calls(children: Iterable[ChildKey]) -> EarlierCalls:
     return {call: sorted(found) for call, found in positions.items()}
 
 
-def claim_key(scope: Scope, index: int, workflow: str, request: Request) -> str:
-    """Returns the key for a call of a method or step. `index` comes from the scope's `next_child_index`."""
+def claim_key(scope: Scope, index: int, workflow: str, request: Request) -> tuple[str, bool]:
+    """Returns the key for a call of a method or step, and whether the key exists already.
+
+    `index` comes from the scope's `next_child_index`.
+    """
     assert scope.task
     prefix, position = (
         (f"{scope.step_id}-", index - scope.first_child_index) if isinstance(scope, StepScope) else ("", index)
     )
     call = _name_call(workflow, digest := hash_call(request))
-    earlier = scope.task.earlier_calls.get((prefix, call), ())
-    if not earlier and not prefix:  # only a step's stored error needs the positions of new calls
-        return f"{position}-{digest}"
+    if not prefix and (prefix, call) not in scope.task.earlier_calls:  # a method runs only once in an attempt
+        return f"{position}-{digest}", False
     with scope.positions_lock:  # `limpet.blocking` makes its calls in another thread
+        earlier = scope.task.earlier_calls.setdefault((prefix, call), [])
         used = scope.used_positions.get(call, -1)
         unused = bisect.bisect_right(earlier, used)
-        position = scope.used_positions[call] = earlier[unused] if unused < len(earlier) else max(position, used + 1)
-    return f"{prefix}{position}-{digest}"
+        if not (exists := unused < len(earlier)):
+            earlier.append(max(position, used + 1))
+        position = scope.used_positions[call] = earlier[unused]
+        if isinstance(scope, StepScope) and request.method.options.shared:
+            scope.passed_positions[call] = position
+    return f"{prefix}{position}-{digest}", exists
 
 
 def _name_call(workflow: str, digest: str) -> str:

@@ -56,6 +56,8 @@ class ClusterError(Exception):
 class RunIsGone(ClusterError):
     """The cluster doesn't know a run, or no longer knows it."""
 
+    run_id = ""
+
 
 class HookError(Exception):
     """`load` or `save` has raised the exception in `__cause__`."""

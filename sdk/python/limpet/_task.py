@@ -87,6 +87,7 @@ class StepStatus(enum.IntEnum):
     UNSTORABLE = 5
     CANCELLED = 6
     CALL_FAILED = 7
+    CALL_RETRIED = 8
 
 
 class StepRecord(NamedTuple):
@@ -132,6 +133,9 @@ class ChildCall(NamedTuple):
 
     title: str
     earlier: ChildKey | None  # set if an earlier attempt has made the call
+    step_id: str  # of the step that has made the call; empty in a method
+    is_repeated: bool  # true if an earlier attempt, or an earlier execution of the step, has asked for the call
+    is_shared: bool
 
     @property
     def found(self) -> ChildKey | None:
@@ -139,8 +143,8 @@ class ChildCall(NamedTuple):
         return None if self.earlier and self.earlier.is_continued else self.earlier
 
 
-# The positions of the calls that earlier attempts have made, in ascending order; see `_child_keys`.
-EarlierCalls = Mapping[tuple[str, str], Sequence[int]]
+# The positions of the calls of earlier attempts, and of this attempt's steps, in ascending order; see `_child_keys`.
+EarlierCalls = dict[tuple[str, str], list[int]]
 
 
 class LockedFolder(Protocol):
@@ -345,6 +349,8 @@ class StepScope(Scope):
     prefix: str  # begins the names of its inner steps
     step_id: str
     first_child_index: int
+    passed_positions: dict[str, int]  # where the next execution's `used_positions` begin
+    failed_runs: list[str]  # the calls that the next execution continues
     is_beside_method: bool  # true in a yielding step and its inner steps, during which the method goes on
     function_task: asyncio.Task[Any] | None  # the task that awaits the function
     on_cancel: Callable[[], None]  # notes that the step is cancelled, although its thread goes on

@@ -48,8 +48,8 @@ async def open_shops(**options: Any) -> AsyncIterator[Shops]:
 
     @app.stateful(**options)
     class Shop(limpet.Stored[dict[str, int]]):
-        async def run(self) -> None:
-            await bodies[self.key]()
+        async def run(self) -> Any:
+            return await bodies[self.key]()
 
         @limpet.method(retries=1)
         async def run_with_retry(self) -> None:
@@ -126,7 +126,7 @@ async def test_loop_that_retries_a_call_does_not_make_the_first_one_anew() -> No
 
 
 @pytest.mark.parametrize("is_retried", [False, True])
-async def test_call_in_an_independent_step_is_asked_anew_unless_the_step_has_gone_on(is_retried: bool) -> None:
+async def test_call_in_an_independent_step_is_continued_by_the_retry_of_the_step_or_method(is_retried: bool) -> None:
     async with open_shops() as shops:
         mail, receipt = shops.pay("mail", 1), shops.pay("receipt", 1)
 
@@ -136,9 +136,13 @@ async def test_call_in_an_independent_step_is_asked_anew_unless_the_step_has_gon
                 await receipt()
 
         async def order() -> None:
-            with contextlib.suppress(limpet.CallError):
+            try:
                 await limpet.step("mail", send, independent=True)
-            await (limpet.step("mail", send, retry=True) if is_retried else receipt())
+            except limpet.CallError:
+                if is_retried:
+                    await limpet.step("mail", send, retry=True)
+            if not is_retried:
+                await receipt()
 
         await shops.run(order)
     assert shops.events == (
@@ -270,7 +274,8 @@ async def test_call_below_a_stored_outcome_counts_as_asked_for(inner_step: str) 
     assert (shops.events, now()) == (["card", "card"], 0)
 
 
-async def test_found_call_whose_run_is_gone_is_not_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_in_step", [False, True])
+async def test_found_call_whose_run_is_gone_is_not_recorded(is_in_step: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = _fake_cluster._Transport._wait_for_output
 
     async def forget_card(transport: Any, run_id: str) -> Any:
@@ -285,12 +290,17 @@ async def test_found_call_whose_run_is_gone_is_not_recorded(monkeypatch: pytest.
             try:
                 await card()
             except limpet.CallError as error:
-                codes.append(error.code)
+                codes.append(f"{error.status} {error.code}")
             else:
                 codes.append("paid")
                 await asyncio.sleep(0)
                 raise ValueError
 
+        async def retry_step() -> None:
+            with contextlib.suppress(ValueError):
+                await limpet.step("order", order)
+            await limpet.step("order", order, retry=True)
+
         monkeypatch.setattr(_fake_cluster._Transport, "_wait_for_output", forget_card)
-        await shops.run(order)
-    assert codes == ["paid", "limpet.not_recorded"]
+        await shops.run(retry_step if is_in_step else order)
+    assert codes == ["paid", "COMPLETED limpet.not_recorded"]

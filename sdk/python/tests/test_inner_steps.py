@@ -112,15 +112,16 @@ async def test_later_attempt_takes_no_fallback_of_a_retried_execution(replays_ca
     assert ran == ["card", *["wallet"] * (1 + replays_card_error), "card"]
 
 
-async def test_replayed_outer_error_consumes_the_inner_errors_and_calls_before_it() -> None:
-    runs, seen = [], []
+async def test_replayed_outer_error_consumes_the_inner_errors_but_keeps_their_calls() -> None:
+    runs, seen, executions = [], [], []
 
     async def book(_: Any) -> None:
         runs.append(1)
 
     async def pay() -> None:
         await keys.cls.key("bank").run(0)
-        if len(runs) < 3:
+        executions.append(1)
+        if len(executions) == 1:
             raise Declined
 
     async def tool() -> None:
@@ -142,7 +143,7 @@ async def test_replayed_outer_error_consumes_the_inner_errors_and_calls_before_i
         keys._actions[0] = book
         keys.cluster.kill_worker_after_step("refresh")
         await keys.run(method)
-    assert seen == [3]
+    assert (seen, len(executions)) == ([2], 2)
 
 
 async def test_blocking_functions_take_inner_steps_in_parallel() -> None:

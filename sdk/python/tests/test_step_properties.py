@@ -76,7 +76,7 @@ def generate(seed: int) -> Part:
             "timeout": [["step", "once", "step with a call", "yield"], inner],
             "deep": [inner, inner, ["crash"]],
             "crashing outer": [["fallback"]],
-            "fallback": [["step"], ["step", "once"]],
+            "fallback": [["step", "call", "step with a call"], ["step", "once", "call"]],
             **dict.fromkeys(["outer", "outer once", "retried outer", "yielding outer"], [inner] * 2),
         }
         return Part(kind, name, tuple(choose(one, max(depth - 1, 0)) for one in choices.get(kind, [])))
@@ -324,7 +324,7 @@ class Attempt:
                 task.cancel()
 
     async def retry(self, name: str, history: str) -> tuple[str, bool]:
-        """All tries are one step with one ID, and make equal calls."""
+        """All tries are one step with one ID, and share one call."""
         for number in range(3):
             history, has_failed = await self.step("step with a call", name, f"{name}.{number}", history, retry=True)
             if not has_failed:
@@ -351,7 +351,8 @@ class Attempt:
             world.effects[place].add(history)
             world.once_starts[place] += kind == "once"
             if kind == "step with a call":
-                await self.send(Ledger.key(name).book, f"{self.key}/{name}", place)
+                argument = f"{self.key}/{name}"
+                await self.send(Ledger.key(name).book, argument, argument if retry else place)
             return [place, history, await world.act(may_fail=kind != "safe")]
 
         try:
@@ -519,7 +520,7 @@ async def find_faults(seed: int) -> dict[str, set[str]]:
 async def test_kill_changes_nothing(
     seed: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("limpet._instances._steps.stack_of", lambda _: "")  # tracebacks in the log would take long
+    monkeypatch.setattr("limpet._instances._step_log.stack_of", lambda _: "")  # tracebacks in the log would take long
     if seed % 3 == 0:  # as in a busy worker, and with uvloop
         monkeypatch.setattr("limpet._instances._step_order.is_loop_idle", lambda _: False)
     assert await find_faults(seed) == {}, generate(seed)

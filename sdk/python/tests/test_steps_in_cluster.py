@@ -124,3 +124,41 @@ async def test_attempt_runs_only_after_its_start_is_accepted_if_the_process_was_
                 await Frozen.key("old").work()
             await Frozen.key("new").work()
     assert events[-2:] == ["start", "new"] and "old" not in events
+
+
+async def test_retried_step_finds_its_calls_and_continues_the_failed_one(limpet_cluster: DevCluster) -> None:
+    app, events = limpet.App(), []
+
+    @app.stateful()
+    class Retried(limpet.Stateful):
+        async def book(self) -> None:
+            events.append(self.key)
+            assert self.key != "card"
+
+        async def refund(self) -> None:
+            await limpet.step("pay", events.append, "paid", at_most_once=True)
+            events.append("refund")
+            assert events.count("refund") > 2
+
+        @limpet.method(shared=True)
+        async def poll(self) -> None:
+            events.append("poll")
+
+        async def order(self) -> None:
+            async def function() -> None:
+                await Retried.key("status").poll()
+                try:
+                    await Retried.key("card").book()
+                except limpet.CallError:
+                    await Retried.key("wallet").book()
+                await Retried.key("bank").refund()
+
+            for _ in range(2):
+                with pytest.raises(limpet.CallError):
+                    await limpet.step("order", function, retry=True)
+            await limpet.step("order", function, retry=True)
+
+    with limpet_cluster.connect(app):
+        async with app.worker("retried"):
+            await Retried.key("k").order()
+    assert events == ["poll", "card", "wallet", "paid", "refund", "poll", "refund", "poll", "refund"]

@@ -410,7 +410,11 @@ class _Client:
         try:
             run = await self._nodes.call("GetCall", patience=_START_SECONDS, run_id=run_id)
         except RpcError as error:
-            return RunIsGone(str(error)) if error.code == Code.NOT_FOUND else guess_error(run_id, text)
+            if error.code != Code.NOT_FOUND:
+                return guess_error(run_id, text)
+            gone = RunIsGone(str(error))
+            gone.run_id = run_id
+            return gone
         if not run.code:  # it has been retried, or its result is too large for the stream
             return guess_error(run_id, text)
         return CallError(run_id, run.status, run.error, run.code)

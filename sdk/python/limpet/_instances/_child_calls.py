@@ -47,9 +47,11 @@ def claim_child(workflow: str, request: Request) -> NewChild | None:
                 f"the call {title} has outlived the step {scope.title}, which has failed or was cancelled"
             )
         return None
-    key = claim_key(scope, index := scope.next_child_index(), workflow, request)
+    key, is_repeated = claim_key(scope, index := scope.next_child_index(), workflow, request)
     earlier = scope.task.earlier_children.get((workflow.lower(), key))
-    return NewChild(scope, workflow, index, key, target, ChildCall(title, earlier))
+    step_id = scope.step_id if isinstance(scope, StepScope) else ""
+    call = ChildCall(title, earlier, step_id, is_repeated, bool(request.method.options.shared))
+    return NewChild(scope, workflow, index, key, target, call)
 
 
 def prepare_call(child: NewChild) -> Awaitable[None] | None:
@@ -114,12 +116,11 @@ async def receive_outcome(call: ChildCall | None, output: Awaitable[T]) -> T:
         return await output
     try:
         result = await output
-    except RunIsGone:
-        if not call.earlier:
+    except RunIsGone as error:
+        if not call.is_repeated:
             raise
-        reason = "an earlier attempt has made this call, and its outcome is no longer recorded"
         await _note_outcome(call, None)
-        raise CallError(call.earlier.run_id, "COMPLETED" if call.found else "FAILED", reason, NOT_RECORDED) from None
+        raise _describe_gone(call, error.run_id) from None
     except CallError as error:
         await _note_outcome(call, None if error.status == "COMPLETED" else error)
         raise
@@ -127,23 +128,43 @@ async def receive_outcome(call: ChildCall | None, output: Awaitable[T]) -> T:
     return result
 
 
+def _describe_gone(call: ChildCall, run_id: str) -> CallError:
+    scope = current_scope()
+    assert scope
+    steps = method_of(scope).steps
+    has_failed = call.earlier is not call.found or (isinstance(steps, Steps) and run_id in steps.errors.failed_runs)
+    reason = "an earlier attempt or execution has made this call, and its outcome is no longer recorded"
+    return CallError(run_id, "FAILED" if has_failed else "COMPLETED", reason, NOT_RECORDED)
+
+
+def _find_owner(receiver: Scope, call: ChildCall) -> Scope:
+    """A step can await a call that an outer function or the method has started. The failure is theirs then."""
+    scope = receiver
+    while isinstance(scope, StepScope) and scope.step_id != call.step_id:
+        scope = scope.parent
+    return scope if isinstance(scope, StepScope) or not call.step_id else receiver
+
+
 async def _note_outcome(call: ChildCall, failure: CallError | None) -> None:
     scope = current_scope()
     assert scope
     _raise_if_attempt_has_failed(scope, call.title)
-    # A call that can't be continued gives its earlier failure.
-    found = call.earlier if call.found or (failure and call.earlier and failure.run_id == call.earlier.run_id) else None
-    if not (scope.is_open and (failure or found)):
+    if not (method_of(scope).is_open and (failure or call.earlier)):
         return
     steps = steps_of(method_of(scope))
 
     async def note() -> None:
-        if found:
-            steps.answers.calls[found.run_id] = call.title
+        if scope.is_open and (earlier := call.earlier):
+            is_continued = earlier.is_continued or earlier.run_id in steps.errors.retried_runs
+            # A call that can't be continued gives its earlier failure.
+            if not is_continued or (failure and failure.run_id == earlier.run_id):
+                steps.answers.calls[earlier.run_id] = call.title
         if failure:
             reason = redact_text(failure.reason[:_MAX_REASON_CHARACTERS]) or "it was cancelled"
             description = f"{call.title}: {reason}".replace("\0", "\\0").encode(errors="backslashreplace").decode()
-            steps.errors.add_failed_call(scope, failure.run_id, description)
+            steps.errors.add_failed_call(owner := _find_owner(scope, call), failure.run_id, description)
+            if isinstance(owner, StepScope) and owner.step_id == call.step_id and not call.is_shared:
+                owner.failed_runs.append(failure.run_id)
 
     await (note() if asyncio.get_running_loop() is steps.loop else _run_in_loop(steps, note()))
 

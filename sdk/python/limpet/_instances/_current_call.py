@@ -14,10 +14,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _log
+from limpet._instances._running_step import StepOptions
 from limpet._instances._step_api import FROM_ANNOTATION, step
 from limpet._instances._step_producers import enclosing_producers
 from limpet._instances._step_refusals import is_inside, misused_handle, outlived
-from limpet._instances._steps import StepOptions
 from limpet._instances._yielding_step import Items, YieldingStep
 from limpet._task import Scope, StepScope, current_scope, method_of
 

@@ -13,13 +13,13 @@ There is one exception: if a failed execution has stored or replayed an inner er
 stored before the function runs again. Otherwise, a later attempt would get the card's error from the first execution,
 and pay with the wallet, although the second execution has charged the card.
 
-The failure of a call is stored in the same way. If a step's function has got it, and has ended, the step's own error
-decides what later attempts do. The failure then matters only if another execution of that function goes on.
+The failure of a call is stored in the same way. If it is still pending when the function of the call's step ends, the
+step's own error decides what later attempts do, and the next execution of that function continues the call.
 """
 
 import asyncio
-from collections import defaultdict, deque
-from collections.abc import Container
+from collections import deque
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from limpet._base._step_name import Identity, inner_prefix, outer_steps, quote_name
@@ -43,11 +43,12 @@ class KeptErrors:
         self._pending: dict[str, list[PendingError]] = {}  # by the name of the step, or the ID of the call's run
         self._unwritten: deque[StepRecord] = deque()  # counts as stored, although a node hasn't confirmed it yet
         self._stored: dict[Identity, list[StepRecord]] = {}  # in their order, without used errors that aren't kept
-        self._ended_calls: dict[str, list[PendingError]] = defaultdict(list)  # by the prefix of the ended function
         self._with_calls: dict[Identity, PendingError] = {}  # the latest unstored errors of steps that have made calls
-        self._with_inner_errors: set[str] = (
-            set()
-        )  # steps whose latest execution has used an inner error that isn't kept
+        # The steps whose latest execution has used an inner error that isn't kept.
+        self._with_inner_errors: set[str] = set()
+        self.failed_runs: set[str] = set()  # the calls whose failures this attempt has got
+        self._kept_runs: set[str] = set()  # the calls whose failures it has stored
+        self.retried_runs: set[str] = set()
         self._writing = asyncio.Lock()
         self._waiters = 0
 
@@ -90,23 +91,29 @@ class KeptErrors:
             self._with_calls[record.identity] = error
 
     def add_failed_call(self, parent: Scope, run_id: str, description: str) -> None:
-        record = StepRecord(run_id, 1, StepStatus.CALL_FAILED, error=description, order=1)
-        self._pending.setdefault(run_id, [PendingError(record, parent)])
+        self.failed_runs.add(run_id)
+        if parent.is_open:
+            record = StepRecord(run_id, 1, StepStatus.CALL_FAILED, error=description, order=1)
+            self._pending.setdefault(run_id, [PendingError(record, parent)])
+
+    def retry_calls(self, run_ids: Iterable[str]) -> None:
+        """Lets a step's next execution continue these failed calls. A node ignores a call whose failure is stored."""
+        for run_id in run_ids:
+            if run_id not in self.retried_runs and run_id not in self._kept_runs:
+                self.retried_runs.add(run_id)
+                self._unwritten.append(StepRecord(run_id, 1, StepStatus.CALL_RETRIED, order=1))
 
     def begin_execution(self, name: str) -> None:
         self._with_inner_errors.discard(name)
 
     def end_execution(self, scope: StepScope) -> None:
         for name in [name for name, errors in self._pending.items() if errors[0].parent is scope]:
-            if (errors := self._pending.pop(name))[0].record.status == StepStatus.CALL_FAILED:
-                self._ended_calls[scope.prefix] += errors
+            del self._pending[name]
 
     def note_outcome(self, identity: Identity) -> None:
         """Drops the pending errors of a step whose outcome has reached the method."""
         self._pending.pop(identity[0], None)
         self._with_calls.pop(identity, None)
-        if self._ended_calls:
-            self._ended_calls.pop(inner_prefix(identity), None)
 
     def has_pending(self, parent: Scope) -> bool:
         return any(errors[0].parent is parent for errors in self._pending.values())
@@ -118,17 +125,14 @@ class KeptErrors:
 
         No step can begin in a method or function that has failed, so the inner steps of others don't pass its errors.
         """
-        if not (self._pending or self._ended_calls):
+        if not self._pending:
             return
-        outer = outer_steps(path)
-        retried = {name for name, _ in outer}
+        retried = {name for name, _ in outer_steps(path)}
         if is_step and path not in self._with_inner_errors:
             retried.add(path)
         for name, errors in list(self._pending.items()):
             if name not in retried and not errors[0].parent.has_failed:
                 self._select(self._pending.pop(name))
-        for identity in outer:
-            self._select(self._ended_calls.pop(inner_prefix(identity), []))
 
     def pass_callers(self, prefix: str) -> None:
         """Selects the errors of the inner steps that have made calls, so that later attempts know each call's step."""
@@ -145,13 +149,15 @@ class KeptErrors:
             self._unwritten.append(record)
             if record.is_kept:
                 self.add_stored(record)
-            elif record.status != StepStatus.CALL_FAILED:
+            elif record.status == StepStatus.CALL_FAILED:
+                self._kept_runs.add(record.name)
+            else:
                 self.note_unkept(record.name)
 
     @property
     def is_settled(self) -> bool:
         """Reports whether no error is pending or on its way to a node."""
-        return not (self._pending or self._ended_calls or self.must_write)
+        return not (self._pending or self.must_write)
 
     @property
     def must_write(self) -> bool:

@@ -6,9 +6,10 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _options
 from limpet._base._step_name import MAX_DEPTH, outer_steps, quote_name
+from limpet._instances._running_step import StepOptions
 from limpet._instances._step_function import call_function, find_result_type, is_generator
 from limpet._instances._step_refusals import check_handle, misused_handle, refuse_outlived
-from limpet._instances._steps import StepOptions, Steps, steps_of
+from limpet._instances._steps import Steps, steps_of
 from limpet._state._step_type import step_type_of
 from limpet._task import Scope, StepScope, current_scope, method_of
 
@@ -86,7 +87,8 @@ async def step(
     If the function raises an error, the method gets a copy, and the worker's log has the original. Once another step or
     call has begun, all later attempts get this copy too. With `independent`, a failed attempt forgets it instead. The
     same holds for a step that the method has cancelled: a later attempt waits until it cancels the step again.
-    Using the name of a failed step again fails the call, unless `retry` says that it is the same work.
+    Using the name of a failed step again fails the call, unless `retry` says that it is the same work. The
+    function then finds its earlier inner steps and calls, and continues a failed call. Shared methods are called anew.
 
     With `at_most_once`, the function never runs again: later attempts get its result, its error, or `StepInterrupted`.
     If the method ends while steps run, the attempt waits up to 10 seconds for them. Behind a queue that several calls

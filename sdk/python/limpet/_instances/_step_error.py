@@ -14,7 +14,7 @@ import contextlib
 import json
 import sys
 import types
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, ClassVar, NamedTuple, cast
 
@@ -26,6 +26,7 @@ from limpet._instances import _failure
 from limpet._state._step_type import step_type_of
 
 # With these limits, the JSON fits into the errors of a call even if each character needs four bytes.
+_MAX_FAILED_RUNS = 100  # after a lost worker, a further failed call is continued one execution later
 _MAX_MESSAGE_CHARACTERS = 16_384
 _MAX_DETAIL_CHARACTERS = 200_000  # of the arguments, the attributes and the members of a group together
 _MAX_REASON_CHARACTERS = 4096
@@ -34,10 +35,16 @@ _MAX_GROUP_DEPTH = 8
 
 
 class Children(NamedTuple):
-    """The calls that the executions of a step have made so far. Its next execution continues after them."""
+    """What the next execution of a step must know about the calls of the earlier executions."""
 
-    calls: int
-    used_positions: dict[str, int]
+    calls: int  # of all executions together
+    # The next execution skips the calls up to these positions: those of shared methods, and in 0.4.0 all calls.
+    passed_positions: dict[str, int]
+    failed_runs: Sequence[str] = ()  # the next execution continues these calls
+
+    def as_json(self) -> list[Any]:
+        failed = [self.failed_runs[:_MAX_FAILED_RUNS]] if self.failed_runs else []
+        return [self.calls, self.passed_positions, *failed]
 
 
 class _Copy:
@@ -60,9 +67,9 @@ def encode_error(
 ) -> EncodedError:
     stored = _describe(error, _MAX_DETAIL_CHARACTERS, 0)
     if children:
-        stored["python"]["children"] = list(children)
+        stored["python"]["children"] = children.as_json()
     if inner_children:
-        stored["python"]["inner_children"] = [[*identity, *calls] for identity, calls in inner_children.items()]
+        stored["python"]["inner_children"] = [[*step, *calls.as_json()] for step, calls in inner_children.items()]
     reason = redact_text(_clean(_failure.describe(error).reason, _MAX_REASON_CHARACTERS)).replace("\0", "\\0")
     return EncodedError(dump_compactly(stored), reason)
 

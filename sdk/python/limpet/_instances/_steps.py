@@ -32,17 +32,14 @@ Only a function that has got a refusal stores nothing; see `_step_refusals`.
 import asyncio
 import contextlib
 import functools
-import itertools
 import json
 import operator
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple, NoReturn
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, NoReturn
 
 from limpet._base._lines import Lines
-from limpet._base._stack import stack_of
 from limpet._base._step_name import Identity, inner_prefix, make_step_id, outer_steps, quote_name, split_name
 from limpet._base._values import dump_compactly
 from limpet._errors import (
@@ -53,13 +50,15 @@ from limpet._errors import (
     StateError,
     StepInterrupted,
 )
-from limpet._instances._advice import StoredAnswers, forget_step_command
-from limpet._instances._failure import reason_of
-from limpet._instances._kept_errors import MAX_ERROR_BYTES, KeptErrors, PendingError, refuse_error
-from limpet._instances._step_error import Children, add_items, encode_error, read_children
+from limpet._instances._advice import StoredAnswers
+from limpet._instances._kept_errors import KeptErrors, PendingError, refuse_error
+from limpet._instances._running_step import RunningStep, StepOptions
+from limpet._instances._step_endings import ITEMS_PROBLEM, Ending, StepEndings
+from limpet._instances._step_error import encode_error
 from limpet._instances._step_function import ReturnedAfterCancel
 from limpet._instances._step_items import StepItems
-from limpet._instances._step_order import Place, StepOrder
+from limpet._instances._step_log import StepLog
+from limpet._instances._step_order import StepOrder
 from limpet._instances._step_producers import Producers
 from limpet._instances._step_refusals import (
     check_name,
@@ -69,6 +68,7 @@ from limpet._instances._step_refusals import (
     raise_if_refused,
     refuse_outlived,
 )
+from limpet._instances._step_scopes import StepScopes, watch_state
 from limpet._instances._step_value import (
     MAX_VALUE_BYTES,
     ResultType,
@@ -80,27 +80,18 @@ from limpet._instances._step_value import (
     replay_items,
 )
 from limpet._instances._unasked import Unasked
-from limpet._task import Scope, StepRecord, StepScope, StepStatus, enter_step, record_chunk
+from limpet._task import Scope, StepRecord, StepScope, StepStatus, record_chunk
 from limpet._task import method_of as method_of
 
 MAX_STEPS = 10_000
 _MAX_UNUSED_STEPS = 1000  # in a report to a node
-_MAX_NAMED_STEPS = 20  # in the warnings of one attempt about unused, cancelled or failed steps
 # A function runs only if the cluster has confirmed the attempt within this time.
 _CONFIRMED_SECONDS = 0.5
 # How long an attempt that ends waits for its running steps, and then for their writes.
 _GRACE_SECONDS = 10
 # The same, after a stopping worker has cancelled the attempt. The worker must still have time to close the instance.
 _STOP_GRACE_SECONDS = 1
-_MAX_LOGGED_CHARACTERS = 32 << 10  # of one original error
 _CANCEL_POLL_SECONDS = 0.01  # asyncio doesn't report that a task has taken a cancellation back
-_ITEMS_PROBLEM = "its items are too large to be stored with it"
-
-
-class StepOptions(NamedTuple):
-    at_most_once: bool
-    retry: bool
-    independent: bool
 
 
 async def forget_errors(parent: Scope, names: Iterable[str]) -> None:
@@ -123,41 +114,6 @@ def _count_at_most_once(scope: Scope) -> None:
         _count_at_most_once(scope.parent)
 
 
-@dataclass(eq=False)
-class _RunningStep:
-    parent: Scope
-    name: str
-    result_type: ResultType
-    options: StepOptions
-    caller: asyncio.Task[Any] | None = field(default_factory=asyncio.current_task)
-    ended: asyncio.Future[None] = field(default_factory=asyncio.Future)
-    place: Place | None = None  # set as soon as the step has a result or an error
-    cancellation: PendingError | None = None
-    repeated_cancellation: asyncio.Future[None] | None = None  # set if an earlier attempt has cancelled the step
-
-    @property
-    def identity(self) -> Identity:
-        """Is valid until the step has its outcome."""
-        return self.name, self.parent.step_counts.get(self.name, 0) + 1
-
-    @property
-    def is_cancelled(self) -> bool:
-        return bool(self.caller and self.caller.cancelling())
-
-
-@dataclass
-class _Ending:
-    """How one execution of a function has ended. `result` is its value, or the reason why that can't be stored."""
-
-    record: StepRecord
-    result: Any
-    is_once: bool
-    problem: str = ""  # why the error of an ordinary step can't be stored
-    needs_write: bool = True
-    earlier: StepRecord | None = None  # the outcome that a node had already
-    write: asyncio.Task[None] | None = field(default=None, repr=False)  # only while it is pending
-
-
 class Steps:
     """The steps of one attempt. All names are those on the wire."""
 
@@ -172,23 +128,21 @@ class Steps:
         self.call_lines = Lines()  # for the calls that wait before they begin, by the called key
         self._call_id = uuid.UUID(self._task.call_id)
         self._requested: dict[str, int] = {}  # the highest count that the method has asked for, by name
-        self._running: dict[str, _RunningStep] = {}
-        self._running_by_parent: dict[int, dict[str, _RunningStep]] = {}  # by the `id` of the scope
+        self._running: dict[str, RunningStep] = {}
+        self._running_by_parent: dict[int, dict[str, RunningStep]] = {}  # by the `id` of the scope
         # Each function reports whether somebody is cancelling the task of a running step.
-        self._cancel_checks: dict[_RunningStep, Callable[[], object]] = {}
+        self._cancel_checks: dict[RunningStep, Callable[[], object]] = {}
         self._order = StepOrder()
         # The outcomes of earlier attempts that this attempt hasn't used. Each record has its number in the order.
         self._records: dict[Identity, tuple[float, StepRecord]] = {}
         self._earlier_steps: dict[Identity, None] = {}  # all steps of earlier attempts that may have taken effect
         self._inner_outcomes: dict[str, set[Identity]] = {}  # that `_records` keeps, by the prefix of their outer step
-        self._pending: dict[Identity, _Ending] = {}
-        self._writes: list[asyncio.Task[None]] = []  # store the pending outcomes
-        self._occupied: set[Identity] = set()  # all steps that count for the limit
-        self._children: dict[Identity, Children] = {}  # the calls of functions that have left no outcome
+        self._scopes = StepScopes(method, self.errors)
+        self._endings = StepEndings(method, self.errors, self._scopes, self._put)
         self._once_methods: dict[str, bool] = {}  # by workflow
         self._confirmed_at: float | None = None  # when the latest successful request was sent; None before the load
         self._asking = asyncio.Lock()
-        self._warnings: dict[str, int] = {}  # how many the attempt has logged, by their kind
+        self._log = StepLog(method)
 
     async def load(self) -> None:
         """Runs before a method whose call has stored steps. So no timeout around a step can hide its stored outcome."""
@@ -204,7 +158,7 @@ class Steps:
         is_cancelling: Callable[[], object] | None = None,
     ) -> Any:
         """Runs in the scope `parent`. `is_cancelling` reports that the current task is about to be cancelled."""
-        step = _RunningStep(parent, name, result_type, options)
+        step = RunningStep(parent, name, result_type, options)
         try:
             await self._wait_for_earlier_steps(step)
             self._admit(step)
@@ -221,7 +175,7 @@ class Steps:
             note_refusal(parent, refusal)
             raise
 
-    async def _wait_for_earlier_steps(self, step: _RunningStep) -> None:
+    async def _wait_for_earlier_steps(self, step: RunningStep) -> None:
         try:
             if not isinstance(step.result_type, StepItems):  # its consumer has waited already
                 await self.producers.wait_before(step.parent, step.name)
@@ -235,7 +189,7 @@ class Steps:
             raise
         await self._refuse_if_ending(step, is_new=True)
 
-    def _admit(self, step: _RunningStep) -> None:
+    def _admit(self, step: RunningStep) -> None:
         parent, name, own = step.parent, step.name, split_name(step.name)[1]
         if name in self._running:
             raise RuntimeError(
@@ -249,7 +203,7 @@ class Steps:
         if step.options.at_most_once:
             _count_at_most_once(parent)
 
-    def _dismiss(self, step: _RunningStep) -> None:
+    def _dismiss(self, step: RunningStep) -> None:
         if step.place:
             self._order.leave(step.place)
         siblings = self._running_by_parent[id(step.parent)]
@@ -259,14 +213,14 @@ class Steps:
         self._cancel_checks.pop(step, None)
         step.ended.set_result(None)
 
-    async def _answer(self, step: _RunningStep, run: Callable[[], Awaitable[Any]]) -> Any:
+    async def _answer(self, step: RunningStep, run: Callable[[], Awaitable[Any]]) -> Any:
         if self._confirmed_at is None:
             await self._wait_for_load(step)
         self.unasked.note_step(identity := step.identity)
         if error := self.errors.find_stored(step.parent, identity):
             return await self._replay_error(step, error)
-        if identity in self._pending:
-            return await self._deliver(step, self._pending.pop(identity), is_pending=True)
+        if identity in self._endings.pending:
+            return await self._deliver(step, self._endings.pending.pop(identity), is_pending=True)
         if identity in self._records:
             return await self._replay(step, *self._records[identity])
         return await self._execute(step, identity, run)
@@ -307,13 +261,13 @@ class Steps:
                 return
             await asyncio.wait([step.ended for step in steps], timeout=_CANCEL_POLL_SECONDS)
 
-    def _note_failure(self, step: _RunningStep, error: BaseException) -> None:
+    def _note_failure(self, step: RunningStep, error: BaseException) -> None:
         failed = step.parent.failed_steps
         failed[step.name] = step.options.at_most_once or failed.get(step.name, False)
         if isinstance(error, asyncio.CancelledError) and step.is_cancelled:
             self._note_cancellation(step)
 
-    def _note_cancellation(self, step: _RunningStep) -> None:
+    def _note_cancellation(self, step: RunningStep) -> None:
         """Notes that the method has cancelled a step. A second call adds the step's latest calls and items."""
         parent, identity = step.parent, step.identity
         self._cancel_checks.pop(step, None)
@@ -325,7 +279,7 @@ class Steps:
             return
         order = step.cancellation.record.order if step.cancellation else self._order.next_number()
         record = StepRecord(*identity, StepStatus.CANCELLED, order=order, is_kept=not step.options.independent)
-        ending = self._end_with_error(
+        ending = self._endings.end_with_error(
             record, asyncio.CancelledError("the method has cancelled the step"), step.result_type
         )
         if step.cancellation:
@@ -337,15 +291,10 @@ class Steps:
         else:
             step.cancellation = self._add_error(step, ending)
 
-    def _add_error(self, step: _RunningStep, ending: _Ending) -> PendingError:
+    def _add_error(self, step: RunningStep, ending: Ending) -> PendingError:
         error = PendingError(ending.record, step.parent, ending.problem)
-        self.errors.add(error, has_made_calls=ending.record.identity in self._children)
+        self.errors.add(error, has_made_calls=self._scopes.calls_of(ending.record.identity) is not None)
         return error
-
-    def _warn(self, kind: str, describe: Callable[[], str], *, is_for_call: bool = True) -> None:
-        self._warnings[kind] = count = self._warnings.get(kind, 0) + 1
-        if count <= _MAX_NAMED_STEPS and not self._task.is_abandoned:
-            self._task.warn(describe(), is_for_call=is_for_call)
 
     # The end of the method, or of an outer function. Its scope must still be open.
 
@@ -356,12 +305,7 @@ class Steps:
         if id(parent) in self._running_by_parent:
             await self._wait_for_steps(parent)
             if (running := self._running_in(parent)) and not self._task.is_cancelled:
-                owner = "method" if parent is self._method else "function"
-                self._task.warn(
-                    f"a {owner} has returned, and its step {quote_name(running[0].name)} still runs after "
-                    f"{_GRACE_SECONDS} s, in call {self._call_id}, so the step's outcome isn't stored: "
-                    f"await the step before the {owner} returns"
-                )
+                self._log.warn_of_outliving(running[0], _GRACE_SECONDS)
         if lost_error:
             raise lost_error
 
@@ -390,9 +334,9 @@ class Steps:
     async def wait_for_writes(self) -> None:
         """Waits for the pending outcomes. They must arrive before the key's next attempt loads its steps."""
         try:
-            await self._wait_briefly(self._writes)
+            await self._wait_briefly(self._endings.writes)
         finally:
-            for write in self._writes:
+            for write in self._endings.writes:
                 write.cancel()
 
     def explain_failure(self) -> None:
@@ -401,7 +345,7 @@ class Steps:
             self._task.advice = advice
             self._task.warn(f"an attempt of the call {self._call_id} has ended without a result. {advice}")
 
-    def _running_in(self, parent: Scope) -> list[_RunningStep]:
+    def _running_in(self, parent: Scope) -> list[RunningStep]:
         return list(self._running_by_parent.get(id(parent), {}).values())
 
     async def report_unused(self) -> None:
@@ -414,13 +358,7 @@ class Steps:
             ]
             if not unused or self._task.is_cancelled:
                 return
-            names = [quote_name(*identity) for identity in unused[:_MAX_NAMED_STEPS]]
-            more = f" and {len(unused) - len(names)} more" if len(unused) > len(names) else ""
-            self._task.warn(
-                f"the call {self._call_id} has left these steps of an earlier attempt unused: "
-                f"{', '.join(names)}{more}; check whether their effects were repeated under other names",
-                is_for_call=False,  # the node writes this line
-            )
+            self._log.warn_of_unused(unused)
             await self._task.report_unused_steps(unused[:_MAX_UNUSED_STEPS])
 
     async def _wait_briefly(self, work: Sequence[asyncio.Future[None]]) -> None:
@@ -439,7 +377,7 @@ class Steps:
 
     # Steps of earlier attempts
 
-    async def _replay(self, step: _RunningStep, number: float, record: StepRecord) -> Any:
+    async def _replay(self, step: RunningStep, number: float, record: StepRecord) -> Any:
         step.place = self._order.line_up(number)
         self.unasked.note_answer(identity := record.identity)
         if record.status == StepStatus.STARTED:
@@ -466,7 +404,7 @@ class Steps:
             record_chunk(parent, encoded := dump_compactly(chunk))
             await self._task.stream(*((chunk, False) if isinstance(chunk, str) else (encoded, True)))
 
-    async def _replay_error(self, step: _RunningStep, record: StepRecord) -> Any:
+    async def _replay_error(self, step: RunningStep, record: StepRecord) -> Any:
         self.unasked.note_answer(record.identity)
         if record.status == StepStatus.CANCELLED:
             await self._wait_for_cancellation(step, record)
@@ -475,54 +413,39 @@ class Steps:
         self._use_stored_error(step, record)
         return read_record(record, step.result_type, self._method)
 
-    def _use_stored_error(self, step: _RunningStep, record: StepRecord) -> None:
+    def _use_stored_error(self, step: RunningStep, record: StepRecord) -> None:
         self.unasked.note_answer(record.identity)
         self.errors.use_stored(step.parent, record)
         if record.is_kept:
             self.answers.errors[record.identity] = step.options.at_most_once
-        for identity, children in read_children(record.value, record.identity).items():
-            if identity not in self._children or self._children[identity].calls < children.calls:
-                self._children[identity] = children
+        self._scopes.restore_calls(record)
 
-    async def _wait_for_cancellation(self, step: _RunningStep, record: StepRecord) -> NoReturn:
+    async def _wait_for_cancellation(self, step: RunningStep, record: StepRecord) -> NoReturn:
         if isinstance(step.result_type, StepItems):
             replay_items(record, step.result_type, self._method)
-        title = f"the step {quote_name(*record.identity)}, in call {self._call_id},"
-        advice = f"To let its function run, remove the step with `{forget_step_command(record.identity, self._method)}`"
-        self._warn(
-            "waiting",
-            lambda: f"{title} was cancelled in an earlier attempt, so it waits until it is cancelled again. {advice}",
-        )
-        step.repeated_cancellation = self.loop.create_future()
-        try:
+        with self._log.wait_for_cancellation(record):
+            step.repeated_cancellation = self.loop.create_future()
             await step.repeated_cancellation
-        finally:
-            if self._task.is_cancelled:
-                self._warn(
-                    "waited",
-                    lambda: (
-                        f"the attempt has timed out or was cancelled while {title} "
-                        f"was waiting for a cancellation. {advice}"
-                    ),
-                )
         raise asyncio.CancelledError
 
     # Steps whose functions run in this attempt
 
-    async def _execute(self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
+    async def _execute(self, step: RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
         (name, count), is_once = identity, step.options.at_most_once
         if is_once and self.unasked.describe_first():
             await self.unasked.wait(f"the step {quote_name(name, count)}")
             await self._refuse_if_ending(step)
+        if children := self._scopes.calls_of(identity):
+            self.errors.retry_calls(children.failed_runs)
         if not self.is_settled:
             await self.store_passed_errors(name, is_step=True)
         if not is_once and time.monotonic() - (self._confirmed_at or 0) > _CONFIRMED_SECONDS:
             await self._confirm()
         await self._refuse_if_ending(step)  # while this step was waiting for a node
-        if identity not in self._occupied and len(self._occupied) >= MAX_STEPS:
+        if identity not in self._endings.occupied and len(self._endings.occupied) >= MAX_STEPS:
             advice = "a call can't have more; continue in another call, for example with a timer"
             raise StateError(f"the step {quote_name(name)} would come after {MAX_STEPS} steps: {advice}", STATE_LIMIT)
-        self._occupied.add(identity)
+        self._endings.occupied.add(identity)
         if is_once:
             start = StepRecord(name, count, StepStatus.STARTED)
             # A cancelled request can still store the start, and then the function must not run in a later execution.
@@ -536,37 +459,25 @@ class Steps:
             ending, cancellation = await self._run_function(step, identity, run)
         except BaseException:
             if not is_once:
-                self._occupied.discard(identity)
-                self._warn_if_interrupted(name)
+                self._endings.occupied.discard(identity)
+                self._log.warn_if_interrupted(name)
             raise
         if cancellation:
-            self._keep_pending(ending)
+            self._endings.keep_pending(ending)
             raise cancellation
         return await self._deliver(step, ending, is_pending=False)
 
-    def _warn_if_interrupted(self, name: str) -> None:
-        """Names an ordinary step whose function has ended without a result because its attempt is over."""
-        if self._task.is_cancelled:
-            self._warn(
-                "interrupted",
-                lambda: (
-                    f"the function of the step {quote_name(name)} was cancelled, because its attempt has "
-                    f"timed out or was cancelled, in call {self._call_id}. It may have taken effect, and a later "
-                    "attempt runs it again: pass limpet.step_id() as an idempotency key, or give the method a longer "
-                    "timeout"
-                ),
-            )
-
     async def _run_function(
-        self, step: _RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]
-    ) -> tuple[_Ending, asyncio.CancelledError | None]:
+        self, step: RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]
+    ) -> tuple[Ending, asyncio.CancelledError | None]:
         """Also returns the step's cancellation if the function has returned a value in spite of it."""
         name, is_once, began = step.name, step.options.at_most_once, time.monotonic()
         result: Any
         cancellation = None
         self.errors.begin_execution(name)
-        with self._open_scope(step, identity) as scope:
-            find_change = self._watch_state(scope)
+        on_cancel = functools.partial(self._note_cancellation, step)
+        with self._scopes.open(step, identity, self._id_of(identity), on_cancel) as scope:
+            find_change = watch_state(scope)
             try:
                 result, status = await self._run_with_inner_steps(scope, run), StepStatus.DONE
             except ReturnedAfterCancel as late:
@@ -582,7 +493,7 @@ class Steps:
                 raise cancellation
             raise_if_refused(self._method)
         if status == StepStatus.FAILED:
-            self._log_original(scope, result)
+            self._log.log_original(scope, result)
         if status == StepStatus.FAILED or not step.parent.is_open:
             await self._stop_if_over(step)
         if status == StepStatus.DONE or is_once:
@@ -599,31 +510,22 @@ class Steps:
                 record = record._replace(value=value)
         except StateError as error:
             if status == StepStatus.DONE and not is_once:
-                return self._end_with_error(record._replace(status=StepStatus.UNSTORABLE), error), cancellation
+                return self._endings.end_with_error(record._replace(status=StepStatus.UNSTORABLE), error), cancellation
             if is_once:
                 await self._stop_if_over(step)
                 raise cancellation or error from None
             result = error
         if status == StepStatus.FAILED and not is_once:
             record = record._replace(status=StepStatus.RAISED, is_kept=not step.options.independent)
-            return self._end_with_error(record, result, step.result_type), None
+            return self._endings.end_with_error(record, result, step.result_type), None
         if status == StepStatus.FAILED:
-            value, reason = encode_error(result, None, self._children_inside(identity))
+            value, reason = encode_error(result, None, self._scopes.calls_inside(identity))
             record = record._replace(value=value, error=reason)
-            if not (with_items := self._add_items(record, step.result_type, MAX_VALUE_BYTES)):
-                raise refuse_error(record, _ITEMS_PROBLEM)
+            if not (with_items := self._endings.add_items(record, step.result_type, MAX_VALUE_BYTES)):
+                raise refuse_error(record, ITEMS_PROBLEM)
             record, result = with_items, None
         record = record._replace(streamed=scope.text.as_json(find_room(record, self._task.max_message)))
-        return _Ending(record, result, is_once), cancellation
-
-    def _log_original(self, scope: StepScope, error: BaseException) -> None:
-        """The original can contain credentials, so it stays out of the call's log, which the cluster stores."""
-
-        def describe() -> str:
-            details = stack_of(error) or reason_of(error)
-            return f"the step {scope.title} has failed, in call {self._call_id}\n{details:.{_MAX_LOGGED_CHARACTERS}}"
-
-        self._warn("failed", describe, is_for_call=False)
+        return Ending(record, result, is_once), cancellation
 
     async def _run_with_inner_steps(self, scope: StepScope, run: Callable[[], Awaitable[Any]]) -> Any:
         """Ends a function's inner steps as `run_with_steps` ends the steps of a method."""
@@ -642,40 +544,16 @@ class Steps:
             raise
         return result
 
-    def _end_with_error(
-        self, record: StepRecord, error: BaseException, result_type: ResultType | None = None
-    ) -> _Ending:
-        """Completes the record of an execution that leaves no outcome."""
-        identity, is_unstorable = record.identity, record.status == StepStatus.UNSTORABLE
-        if record.status != StepStatus.CANCELLED:
-            self._occupied.discard(identity)
-        value, reason = encode_error(error, self._children.get(identity), self._children_inside(identity))
-        record = record._replace(value=value, error=reason, streamed="")
-        with_items = self._add_items(record, result_type, MAX_ERROR_BYTES)
-        problem = "" if with_items else _ITEMS_PROBLEM
-        return _Ending(with_items or record, error if is_unstorable else None, False, problem, is_unstorable)
-
-    def _children_inside(self, identity: Identity) -> dict[Identity, Children]:
-        prefix = inner_prefix(identity)
-        return {inner: calls for inner, calls in self._children.items() if inner[0].startswith(prefix)}
-
-    def _add_items(self, record: StepRecord, items: ResultType | None, limit: int) -> StepRecord | None:
-        """Returns the record of an error with the items that came before the error, or None if they don't fit."""
-        if not isinstance(items, StepItems) or not items:
-            return record
-        record = record._replace(value=add_items(record.value, items.as_json()))
-        return record if len(record.value.encode()) <= limit and find_room(record, self._task.max_message) > 0 else None
-
-    async def _deliver(self, step: _RunningStep, ending: _Ending, *, is_pending: bool) -> Any:
+    async def _deliver(self, step: RunningStep, ending: Ending, *, is_pending: bool) -> Any:
         """Stores an ending, and returns or raises its result in its turn. After a cancellation, a result is pending."""
         result_type = step.result_type
         step.place = self._order.line_up(ending.record.order)
         try:
-            await self._store(ending)
+            await self._endings.store(ending)
             await self._wait_for_turn(step)
         except (asyncio.CancelledError, ClusterError, RuntimeError):
             if ending.record.status != StepStatus.RAISED:
-                self._keep_pending(ending)
+                self._endings.keep_pending(ending)
             raise
         record = ending.earlier or ending.record
         if record.status == StepStatus.UNSTORABLE:
@@ -692,92 +570,9 @@ class Steps:
             raise copy_error(record)
         return read_record(record, result_type, self._method)
 
-    async def _store(self, ending: _Ending) -> None:
-        """Does nothing after the attempt has ended. A foreground and a background write can run at the same time."""
-        while ending.needs_write and not self._task.is_cancelled:
-            record = ending.record
-            if self.errors.has_unwritten_inside(record.identity):
-                await self.errors.write()
-            try:
-                if record.status == StepStatus.UNSTORABLE:
-                    self.errors.note_unkept(record.name)
-                    await self._put(record)
-                else:
-                    ending.earlier = await self._put(record)
-            except StateError as error:
-                if record.status != StepStatus.DONE:
-                    raise refuse_error(record, str(error)) from None
-                if ending.is_once:
-                    raise
-                unstorable = self._end_with_error(record._replace(status=StepStatus.UNSTORABLE), error)
-                ending.record, ending.result = unstorable.record, error
-                continue
-            ending.needs_write = self._task.is_cancelled  # the node may have answered that the attempt is over
-
-    def _keep_pending(self, ending: _Ending) -> None:
-        self._pending[ending.record.identity] = ending
-        if ending.needs_write and not ending.write and self._method.is_open and not self._task.is_abandoned:
-            ending.write = asyncio.create_task(self._write_pending(ending))
-            self._writes.append(ending.write)
-
-    async def _write_pending(self, ending: _Ending) -> None:
-        with contextlib.suppress(ClusterError, StateError):  # the step raises a refusal if the method takes it again
-            await self._store(ending)
-            if ending.needs_write and ending.record.status == StepStatus.DONE and not self._task.is_abandoned:
-                await self._task.put_late_step(ending.record)
-
-    @contextlib.contextmanager
-    def _open_scope(self, step: _RunningStep, identity: Identity) -> Iterator[StepScope]:
-        method, parent, step_id = self._method, step.parent, self._id_of(identity)
-        first_child = 2**30 + int(step_id[:8], 16) % 2**29  # above the numbers of methods and hooks
-        calls, used_positions = self._children.pop(identity, Children(0, {}))
-        scope = StepScope(
-            method.cls,
-            method.key,
-            method.task,
-            is_hook=False,
-            next_child_index=itertools.count(first_child + calls).__next__,
-            state=method.state,
-            used_positions=used_positions,
-            method=method,
-            parent=parent,
-            title=quote_name(step.name),
-            prefix=inner_prefix(identity),
-            step_id=step_id,
-            first_child_index=first_child,
-            is_beside_method=isinstance(step.result_type, StepItems)
-            or (isinstance(parent, StepScope) and parent.is_beside_method),
-            function_task=step.caller,
-            on_cancel=functools.partial(self._note_cancellation, step),
-        )
-        try:
-            with enter_step(scope):
-                yield scope
-        finally:
-            if calls := scope.next_child_index() - first_child:
-                self._children[identity] = Children(calls, used_positions)
-            self.errors.end_execution(scope)
-
-    def _watch_state(self, scope: StepScope) -> Callable[[], str | None]:
-        """Returns a function that names a field that the step has changed, in its copy or through another reference.
-
-        A change of the real state counts only while the method's own asyncio task is the only one that has used
-        `self.state` or taken a step. Another task may have kept a reference, and can change the state at any time.
-        """
-        if (state := scope.state) is None:
-            return lambda: None
-        before = state.encode_current() if scope.method.sole_task and not scope.is_beside_method else None
-
-        def find_change() -> str | None:
-            if scope.view and (changed := scope.view.find_change()):
-                return changed
-            return state.find_change_since(before) if before is not None and scope.method.sole_task else None
-
-        return find_change
-
     # Requests and checks that all steps share
 
-    async def _wait_for_load(self, step: _RunningStep) -> None:
+    async def _wait_for_load(self, step: RunningStep) -> None:
         self._order.begin_load()
         try:
             await self._confirm()
@@ -812,7 +607,7 @@ class Steps:
                 self.errors.add_stored(record)
             else:
                 self._records[identity] = number, record
-                self._occupied.add(identity)
+                self._endings.occupied.add(identity)
             if record.status not in (StepStatus.RAISED, StepStatus.CANCELLED):
                 self._earlier_steps[identity] = None
 
@@ -822,14 +617,14 @@ class Steps:
         self._confirmed_at = max(sent_at, self._confirmed_at or 0)
         return earlier
 
-    async def _wait_for_turn(self, step: _RunningStep) -> None:
+    async def _wait_for_turn(self, step: RunningStep) -> None:
         assert step.place
         if not self._task.is_cancelled:
             await self._order.wait(step.place)
         await self._stop_if_over(step)
         self._order.note_handed(step.place, needs_turn=len(self._running) > 1 or step.caller is not self._method.owner)
 
-    async def _refuse_if_ending(self, step: _RunningStep, *, is_new: bool = False) -> None:
+    async def _refuse_if_ending(self, step: RunningStep, *, is_new: bool = False) -> None:
         """Raises an error if no function may begin any more.
 
         A method that has ended waits for its running steps, so these can still take inner steps. Otherwise, this error
@@ -843,14 +638,14 @@ class Steps:
             raise error
         raise_if_refused(self._method)
 
-    async def _stop_if_over(self, step: _RunningStep) -> None:
+    async def _stop_if_over(self, step: RunningStep) -> None:
         if self._task.is_cancelled:
             await asyncio.sleep(0)  # a method that swallows each cancellation must not block the loop
             raise asyncio.CancelledError
         if not step.parent.is_open:
             raise outlived(step.name, step.parent)
 
-    def _advance(self, step: _RunningStep, number: float, outcome: StepRecord) -> None:
+    def _advance(self, step: RunningStep, number: float, outcome: StepRecord) -> None:
         identity, parent = outcome.identity, step.parent
         self.errors.note_outcome(identity)
         if outcome.status == StepStatus.FAILED:
@@ -859,7 +654,7 @@ class Steps:
             parent.failed_steps.pop(step.name, None)
         parent.step_counts[step.name] = outcome.number
         parent.unsent_chunks.pop(step.name, None)
-        self._children.pop(identity, None)
+        self._scopes.drop_calls(identity)
         for inner in self._inner_outcomes.pop(inner_prefix(identity), ()):
             del self._records[inner]
         if isinstance(parent, StepScope):

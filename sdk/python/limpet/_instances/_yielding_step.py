@@ -7,12 +7,12 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from typing import Any, Generic, NamedTuple, Self, TypeVar, TypeVarTuple, cast, overload
 
 from limpet._base._step_name import quote_name
+from limpet._instances._running_step import StepOptions
 from limpet._instances._step_api import FROM_ANNOTATION, check_arguments, find_place
 from limpet._instances._step_function import find_item_type, iterate_function
 from limpet._instances._step_items import StepItems
 from limpet._instances._step_producers import Producer, Producers
 from limpet._instances._step_value import add_item
-from limpet._instances._steps import StepOptions
 from limpet._state._step_type import step_type_of
 from limpet._threads import finish
 

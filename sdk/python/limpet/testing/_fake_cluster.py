@@ -61,6 +61,7 @@ from limpet._task import (
     OpenPorts,
     Scope,
     StepRecord,
+    StepStatus,
     Update,
     current_scope,
     is_inside_key,
@@ -527,6 +528,9 @@ class FakeCluster:
                 attempt.is_taken_back, attempt.is_cancelled = True, task.cancel()
 
     def _store_step(self, key: Key, run: _Run, record: StepRecord) -> StepRecord | None:
+        if record.status == StepStatus.CALL_RETRIED:
+            self._release_failed_calls(run, [one for one in run.children.values() if one.run_id == record.name])
+            return None
         if not record.is_error:
             run.steps.folder = run.steps.folder or self._store.get(key).folder
         kill = self._planned_kill
@@ -594,8 +598,12 @@ class FakeCluster:
     def _forget_failures(self, run: _Run, *, with_cancelled: bool = False) -> None:
         """Lets the attempt after a failed one try again, unless the method has gone on after an error."""
         run.steps.forget_unkept_errors()
-        for name, child in list(run.children.items()):
-            request, called, task = self._runs[child.run_id]
+        self._release_failed_calls(run, list(run.children.values()), with_cancelled=with_cancelled)
+
+    def _release_failed_calls(self, run: _Run, children: list[ChildKey], *, with_cancelled: bool = False) -> None:
+        """Lets the next trigger continue each of these calls that has failed, unless its failure is stored."""
+        for child in children:
+            name, (request, called, task) = (child.workflow, child.key), self._runs[child.run_id]
             has_failed = task.done() and (with_cancelled if task.cancelled() else task.exception() is not None)
             if not has_failed or run.steps.keeps_failure_of(child.run_id):
                 continue
