@@ -360,7 +360,8 @@ const callCounts = new WeakMap<object, Map<string, number>>();
  * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade. So it
  * depends on the order of an object's members, and nodes recognize a call that differs only in that order.
  * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
- * A step counts its own calls, and their keys begin with its ID.
+ * A step counts its own calls, and their keys begin with its ID. Each execution counts from the start, so a retry finds the
+ * calls of the earlier executions. Calls of shared methods only read, so their count goes on, and a step can poll.
  */
 export function nextChildKey(execution: object, request: Request): string {
   const { definition, method, key, input, idempotencyKey } = request;
@@ -371,9 +372,10 @@ export function nextChildKey(execution: object, request: Request): string {
   const step = execution instanceof StepScope ? execution : undefined;
   // Two such calls of one attempt need different numbers, or a node could give the first one the key of the second.
   const sorted = hashOf(sortMembers(input));
-  const counts = step?.counts.calls ?? callCounts.get(execution) ?? new Map<string, number>();
-  const count = (counts.get(sorted) ?? 0) + 1;
+  const counts = callCounts.get(execution) ?? new Map<string, number>();
+  const count = (counts.get(sorted) ?? step?.counts.calls.get(sorted) ?? 0) + 1;
   callCounts.set(execution, counts.set(sorted, count));
+  if (method.shared) step?.counts.calls.set(sorted, count);
   return step ? `${step.id}-${count - 1}-${hashOf(input)}` : `${hashOf(input)}-${count}`;
 }
 

@@ -92,11 +92,17 @@ export interface ChildCounter {
   onEnd: () => void;
 }
 
-/** ChildCounts counts the child runs that the executions of one step have started. */
+/** ChildCounts has what the next execution of a step must know about the children of its earlier executions. */
 export interface ChildCounts {
+  /** The child runs of all executions together. */
   children: number;
-  /** The calls of other keys, by the hash of their target and argument. */
+  /**
+   * How many equal calls the next execution skips, by the hash of their target and argument. These are the calls of shared
+   * methods, and in an error of release 0.4.0 all calls.
+   */
   readonly calls: Map<string, number>;
+  /** The runs of the failed calls that the next execution continues. */
+  readonly failedRuns: Set<string>;
 }
 
 export const stepStatuses = {
@@ -107,6 +113,7 @@ export const stepStatuses = {
   unstorable: 5,
   cancelled: 6,
   callFailed: 7,
+  callRetried: 8,
 } as const;
 
 /** StepPage selects the stored steps after an earlier page, or none. */
@@ -321,7 +328,7 @@ export class StepScope implements ChildCounter {
     readonly outer: StepScope | undefined,
     step: StepName,
     readonly id: string,
-    /** The same object in all executions of this step in one attempt, so that their calls are counted together. */
+    /** The same object in all executions of this step in one attempt. */
     readonly counts: ChildCounts,
     /** Finds the step's changes in the state. It is undefined if the class isn't stored. */
     readonly guard: StepGuard | undefined,

@@ -8,10 +8,24 @@ import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, type Chunk, currentCall, Port, RetryAfterError, Stateful, Stored, type WorkerOptions } from 'limpet';
+import {
+  App,
+  type CallError,
+  type Chunk,
+  currentCall,
+  Port,
+  RetryAfterError,
+  Stateful,
+  Stored,
+  type WorkerOptions,
+} from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { createClient } from '../dist/adapter/hatchet.js';
 import { readVariables } from '../dist/base/settings.js';
+import { RpcError } from '../dist/wire/connection.js';
+import { Nodes } from '../dist/wire/nodes.js';
+import { Results } from '../dist/wire/results.js';
+import type { Loose } from './scripted.mjs';
 import { Gate, take, takeValues, textsOf, waitFor } from './support.mjs';
 
 const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
@@ -536,6 +550,82 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.equal(await orders.key('k').pay(), 'paid');
     await orders.key('k').fallBack();
     assert.deepEqual(effects, ['load', 'card', 'wallet']);
+  });
+
+  test('a retried step finds its calls, continues the failed one, and calls a shared method anew', async (t) => {
+    const effects: string[] = [];
+    class Shop extends Stateful {
+      book() {
+        effects.push(this.key);
+        if (this.key === 'card') throw new Error('declined');
+      }
+      async refund() {
+        await currentCall().step('pay', () => effects.push('paid'), { atMostOnce: true });
+        effects.push('refund');
+        if (effects.filter((effect) => effect === 'refund').length < 3) throw new Error('again');
+      }
+      poll() {
+        effects.push('poll');
+      }
+      async order(): Promise<void> {
+        const book = (key: string) => shops.key(key).book();
+        const fn = async () => {
+          await shops.key('status').poll();
+          await book('card').catch(() => book('wallet'));
+          await shops.key('bank').refund();
+        };
+        const call = currentCall();
+        const take = () => call.step('order', fn, { retry: true });
+        await take().catch(take).catch(take);
+      }
+    }
+    const app = newApp();
+    const shops = app.stateful(Shop, { methods: { poll: { shared: true } } });
+    await startWorker(t, app);
+    await shops.key('k').order();
+    assert.deepEqual(effects, ['poll', 'card', 'wallet', 'paid', 'refund', 'poll', 'refund', 'poll', 'refund']);
+  });
+
+  test('a call that is found again, and whose run is gone, has completed without a recorded result', async (t) => {
+    const errors: Pick<CallError, 'status' | 'code'>[] = [];
+    let [isGone, charges] = [false, 0];
+    // A node answers like this once the run has left its history.
+    const { wait } = Results.prototype;
+    const { call } = Nodes.prototype;
+    const gone = new Set<string>();
+    t.mock.method(Results.prototype, 'wait', function (this: Results, ...args: Parameters<typeof wait>) {
+      return isGone && gone.has(args[0]) ? Promise.resolve({ results: [{ error: 'gone' }] }) : wait.apply(this, args);
+    });
+    t.mock.method(Nodes.prototype, 'call', function (this: Nodes, ...args: Loose) {
+      const isMissing = args[0] === 'GetCall' && gone.has(args[1].runId);
+      return isMissing ? Promise.reject(new RpcError(5, 'no such run')) : call.apply(this, args);
+    });
+    const charge = async () => {
+      const started = await shops.key('card').charge.start();
+      isGone = gone.has(started.runId);
+      await started.result().catch(({ status, code }: CallError) => errors.push({ status, code }));
+      gone.add(started.runId);
+      if (!isGone) throw new Error('again');
+    };
+    class Shop extends Stateful {
+      charge() {
+        charges++;
+      }
+      inMethod(): Promise<void> {
+        return charge();
+      }
+      inStep(): Promise<unknown> {
+        const handle = currentCall();
+        const take = () => handle.step('charge', charge, { retry: true });
+        return take().catch(take);
+      }
+    }
+    const app = newApp();
+    const shops = app.stateful(Shop, { methods: { inMethod: { retries: 1 } } });
+    await startWorker(t, app);
+    await shops.key('k').inMethod();
+    await shops.key('k').inStep();
+    assert.deepEqual([errors, charges], [Array(2).fill({ status: 'COMPLETED', code: 'limpet.not_recorded' }), 2]);
   });
 
   test('a method that rethrows the cancellation of an earlier call fails', async (t) => {

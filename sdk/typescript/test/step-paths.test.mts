@@ -60,14 +60,14 @@ test('a call that has failed before a fallback keeps its failure after a lost wo
   }
 });
 
-test('a loop of pay, refresh and pay keeps its ID, and finds the calls of its second execution', async () => {
+test('a loop of pay, refresh and pay keeps its ID, and finds the calls of its first execution', async () => {
   const { cluster, carts, register, run, read } = scripted({ count: 0 });
   const add = register((self) => ++self.state.count);
   const ids: string[] = [];
   const pay = async ({ id }: { id: string }) => {
     ids.push(id);
     const count = await carts.key('bank').run(add);
-    return count === 1 ? fail() : count;
+    return ids.length === 1 ? fail() : count;
   };
   cluster.killWorkerAfterStep('pay', { stored: false });
   const paid = await run('k', () =>
@@ -79,7 +79,7 @@ test('a loop of pay, refresh and pay keeps its ID, and finds the calls of its se
           .then(() => currentCall().step('pay', pay, { retry })),
       ),
   );
-  assert.deepEqual([paid, await read('bank'), ids.length, new Set(ids).size], [2, { count: 2 }, 3, 1]);
+  assert.deepEqual([paid, await read('bank'), ids.length, new Set(ids).size], [1, { count: 1 }, 3, 1]);
 });
 
 test('a step that has let the error of a call through is stored, whatever error the called method had', async (t) => {

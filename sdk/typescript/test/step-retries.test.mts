@@ -1,5 +1,6 @@
 // A property test: it generates methods whose attempts fail, time out or are cancelled, as calls with retries and as timers.
-// They call keys two levels deep. Each method runs once without a kill, and then with a kill before and after each write.
+// They call keys two levels deep, also from retried steps.
+// Each method runs once without a kill, and then with a kill before and after each write.
 //
 // The services are adversarial: a failed step would succeed as soon as its fallback has begun. `expect` derives the effects
 // from the method's text alone. Each run must have exactly these, and only a function whose result the kill has lost may repeat.
@@ -24,7 +25,8 @@ type Node =
   | Pay
   /** The method throws an error outside of any step, or is cancelled. */
   | { kind: 'crash' | 'cancel'; label: string }
-  | { kind: 'row'; parts: Node[] }
+  /** If a stubborn row is a method's body, its failure isn't healed, so each try of a step fails until a fallback begins. */
+  | { kind: 'row'; parts: Node[]; isStubborn: boolean }
   | { kind: 'try'; body: Node; fallback: Node }
   /** The called method changes its state after its body, without a step. */
   | { kind: 'call'; label: string; body: Node }
@@ -51,10 +53,10 @@ function generate(seed: number): { program: Node; isTimer: boolean; isRefused: b
   const row = (depth: number, place: Place): Node => ({
     kind: 'row',
     parts: Array.from({ length: choose([1, 2, 2]) }, () => node(depth, place)),
+    isStubborn: place.isCaught && place.isRetried,
   });
   const nested = (depth: number, place: Place): Node => {
-    // Each try of an outer step makes new calls.
-    if (place.keys < 2 && !place.isRetried && choose([true, true, false])) {
+    if (place.keys < 2 && choose([true, true, false])) {
       return {
         kind: 'call',
         label: label(),
@@ -80,7 +82,7 @@ function generate(seed: number): { program: Node; isTimer: boolean; isRefused: b
       () => ({
         kind: 'try',
         body: nested(depth, { ...place, isCaught: true }),
-        fallback: { kind: 'row', parts: [pay(false), node(0, place)] },
+        fallback: { kind: 'row', parts: [pay(false), node(0, place)], isStubborn: false },
       }),
     ];
     return choose(depth > 0 && choose([true, true, false]) ? branches : leaves)();
@@ -88,7 +90,7 @@ function generate(seed: number): { program: Node; isTimer: boolean; isRefused: b
   const top = { keys: 0, isCaught: false, isInStep: false, isRetried: false };
   const parts: Node[] = [node(3, top), node(1, top), { kind: 'crash', label: label() }];
   if (isRefused) parts.push({ kind: 'loop', label: label(), items: [pay(true), pay(false)] });
-  return { program: { kind: 'row', parts }, isTimer, isRefused };
+  return { program: { kind: 'row', parts, isStubborn: false }, isTimer, isRefused };
 }
 
 /** expect adds the effects of a node to a list. It returns false if the node ends with an error that a `try` catches. */
@@ -213,7 +215,7 @@ class World {
       this.#mayKill();
     } catch (error) {
       const [, cause] = /<(s\d+)>/.exec(String((error as Error)?.message ?? error)) ?? [];
-      if (cause && !signal.aborted) this.#healed.add(cause);
+      if (cause && !signal.aborted && !(program.kind === 'row' && program.isStubborn)) this.#healed.add(cause);
       throw error;
     }
   }

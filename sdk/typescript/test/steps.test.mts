@@ -258,7 +258,7 @@ test('a branch without a step can change the state through a reference that is o
   assert.deepEqual(await read('k'), { lines: ['fetched'] });
 });
 
-test('a step that runs again finds its calls in any order, and repeats them only in the same attempt', async () => {
+test('a step that runs again finds its calls in any order, also in the same attempt', async () => {
   const { cluster, carts, register, run, read } = scripted({ count: 0 });
   const add = register((self) => ++self.state.count);
   const keys = ['a', 'b', 'b'];
@@ -273,7 +273,7 @@ test('a step that runs again finds its calls in any order, and repeats them only
       .step('s', () => callAll().then(fail))
       .catch(() => currentCall().step('s', callAll, { retry: true })),
   );
-  assert.deepEqual([await read('a'), await read('b')], [{ count: 3 }, { count: 6 }]);
+  assert.deepEqual([await read('a'), await read('b')], [{ count: 2 }, { count: 4 }]);
 });
 
 test('work that has outlived its step can read the state, but cannot change the key', async () => {

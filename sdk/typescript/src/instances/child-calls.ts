@@ -1,6 +1,6 @@
 import { nextTurn } from '../base/waiting.js';
 import type { Call, Request } from '../caller.js';
-import { CallError } from '../errors.js';
+import { CallError, codes } from '../errors.js';
 import { currentScope, currentStep, type Scope, type StepScope } from '../scope.js';
 import { Steps } from './steps.js';
 
@@ -13,6 +13,9 @@ export class ChildCall {
   readonly #steps: Steps;
   readonly #caller: StepScope | undefined;
   readonly #title: string;
+  readonly #isShared: boolean;
+  /** True if an earlier execution of the calling step has made this call. */
+  readonly #isRepeated: boolean;
 
   /** begin returns undefined in a hook, whose calls no later attempt finds. isAtMostOnce asks about the called method. */
   static begin(
@@ -27,12 +30,14 @@ export class ChildCall {
   private constructor(
     private readonly scope: Scope,
     { definition, key, method }: Request,
-    childKey: string,
+    private readonly childKey: string,
     isAtMostOnce: () => Promise<boolean>,
   ) {
     this.#steps = Steps.of(scope);
     this.#caller = currentStep();
     this.#title = `${definition.name}/${key} ${method.name}`;
+    this.#isShared = method.shared;
+    this.#isRepeated = !!this.#caller && this.#steps.noteKeyOfStep(childKey);
     this.ready = this.#steps
       .admitCall(this.#caller, childKey, this.#title, isAtMostOnce)
       ?.catch(async (error: unknown) => {
@@ -70,16 +75,23 @@ export class ChildCall {
     };
   }
 
+  /** A step can await a call that an outer function or the method has started. The failure is theirs then. */
   #findReceiver(): StepScope | undefined {
-    return currentScope() === this.scope ? currentStep() : this.#caller;
+    if (!this.#caller || currentScope() !== this.scope) return this.#caller;
+    const current = currentStep();
+    return current?.chain.includes(this.#caller) ? this.#caller : current;
   }
 
   #handOverError(receiver: StepScope | undefined, runId: string, error: unknown): never {
-    if (error instanceof CallError && error.runId === runId) {
-      this.#steps.noteOutcomeOfCall(runId, this.#title);
-      const reason = (error.reason || 'cancelled').slice(0, maxDescriptionLength).replaceAll('\0', '\\0');
-      if (!error.hasCompleted) this.#steps.noteFailedCall(receiver, runId, `${this.#title}: ${reason}`);
+    if (!(error instanceof CallError) || error.runId !== runId) throw error;
+    this.#steps.noteOutcomeOfCall(runId, this.#title);
+    if (error.hasCompleted) throw error;
+    if (error.code === codes.notRecorded && this.#steps.isFoundUnfailed(this.childKey, runId, this.#isRepeated)) {
+      throw new CallError(runId, 'COMPLETED' as CallError['status'], error.reason, error.code);
     }
+    const reason = (error.reason || 'cancelled').slice(0, maxDescriptionLength).replaceAll('\0', '\\0');
+    this.#steps.noteFailedCall(receiver, runId, `${this.#title}: ${reason}`);
+    if (receiver?.id === this.#caller?.id && !this.#isShared) receiver?.counts.failedRuns.add(runId);
     throw error;
   }
 }

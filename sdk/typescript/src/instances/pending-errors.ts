@@ -33,6 +33,9 @@ interface FailedCall {
  * failed execution has stored or replayed such errors, its own error is stored before the next execution. That makes a later
  * attempt discard those inner errors.
  *
+ * If the failure of a call is still pending when its step's function ends, the step's own error decides what later attempts
+ * do, and the next execution of that function continues the call.
+ *
  * If an error can't be stored, the attempt gets a refusal.
  */
 export class PendingErrors {
@@ -58,23 +61,20 @@ export class PendingErrors {
   }
 
   addFailedCall(receiver: StepFrame, runId: string, description: string): void {
-    const entry = {
-      ...emptyEntry,
-      name: runId,
-      count: 1,
-      order: 1,
-      status: stepStatuses.callFailed,
-      error: description,
-    };
-    this.#failedCalls.add({ entry, receiver });
+    if (receiver.outer?.hasEnded) return;
+    this.#failedCalls.add({ entry: entryOfCall(runId, stepStatuses.callFailed, description), receiver });
   }
 
-  /** drop forgets the errors and the failed calls of a step that has got its outcome. */
-  drop({ name, id }: StepScope): void {
+  /** retryCalls must precede each execution of a step's function. A node ignores a call whose failure is stored. */
+  retryCalls({ counts: { failedRuns } }: Position): void {
+    if (failedRuns.size === 0) return;
+    this.#write([...failedRuns].map((runId) => entryOfCall(runId, stepStatuses.callRetried, '')));
+    failedRuns.clear();
+  }
+
+  /** drop forgets the errors of a step that has got its outcome. */
+  drop({ name }: StepScope): void {
     this.#byName.delete(name);
-    for (const call of this.#failedCalls) {
-      if (call.receiver.outer?.chain.some((step) => step.id === id)) this.#failedCalls.delete(call);
-    }
   }
 
   /** dropInside forgets the errors of the inner steps of a function that has ended. Its own result now decides the path. */
@@ -89,11 +89,14 @@ export class PendingErrors {
    */
   storeBefore(caller: StepScope | undefined, name?: string): Promise<void> | undefined {
     for (const call of this.#failedCalls) {
+      const { entry, receiver } = call;
       // A step that has ended has either handled the failure, or turned it into its own error.
-      const { outer } = call.receiver;
-      if (outer?.hasEnded ? !isRetriedBy(caller, outer) : hasGivenUp(call.receiver, caller)) continue;
+      const isNeeded = !receiver.outer?.hasEnded;
+      if (isNeeded && hasGivenUp(receiver, caller)) continue;
       this.#failedCalls.delete(call);
-      this.#write([call.entry]);
+      if (!isNeeded) continue;
+      receiver.outer?.counts.failedRuns.delete(entry.name);
+      this.#write([entry]);
     }
     for (const pending of this.#byName.values()) {
       const { failed, use } = pending;
@@ -159,6 +162,10 @@ export class PendingErrors {
     if (this.scope.hasEnded || this.scope.task?.signal.aborted) return;
     this.scope.refusal ??= { error: error instanceof StateError ? limitErrorOf(error.message) : error };
   }
+}
+
+function entryOfCall(runId: string, status: MethodStep['status'], error: string): MethodStep {
+  return { ...emptyEntry, name: runId, count: 1, order: 1, status, error };
 }
 
 /** limitErrorOf returns the refusal for an error that exceeds a limit. */

@@ -23,12 +23,17 @@ import { describeFailure } from './failure.js';
 //
 // The errors of HTTP clients have their request, with its API key. So the copy has no objects of an unknown class's error.
 //
-// An ordinary step can run again after its error, and its calls of other keys are then numbered on. An attempt that only
-// gets the copy must continue with the same numbers to find those calls, so typescript_children has the counts.
+// An ordinary step can run again after its error. An attempt that only gets the copy must know which calls the next execution
+// skips, and which failed calls it continues, so typescript_children has the step's ChildCounts.
 // The member items has the items that a yielding step had yielded before its error.
 
 /** StoredCounts has the child counts of a step, and of its inner steps by their own names and counts. */
-export type StoredCounts = [children: number, calls: [string, number][], inner?: [string, number, StoredCounts][]];
+export type StoredCounts = [
+  children: number,
+  calls: [string, number][],
+  inner?: [string, number, StoredCounts][],
+  failedRuns?: string[],
+];
 
 /** The classes that a rebuilt error can have. Each subclass comes before its base. The names are stored. */
 const classes: Record<string, { readonly prototype: Error } & (abstract new (...args: never[]) => Error)> = {

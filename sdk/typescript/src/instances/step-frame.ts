@@ -12,6 +12,8 @@ import type { YieldedItems } from './yielded-items.js';
 
 /** A method or an outer function that has ended waits this long for its running steps. */
 const graceMs = 10_000;
+/** An error names this many failed calls. After a lost worker, a further one is continued one execution later. */
+const maxFailedRuns = 100;
 
 export const emptyEntry = {
   value: '',
@@ -25,8 +27,7 @@ export const emptyEntry = {
 
 /** Position is the state of one step in an attempt. Its name is the stored name. */
 export class Position implements StepName {
-  /** All executions of the function count their children together, so that a retry makes new calls. */
-  counts: ChildCounts = { children: 0, calls: new Map() };
+  counts: ChildCounts = { children: 0, calls: new Map(), failedRuns: new Set() };
   /** True if STARTED is stored. Then the function never runs again. */
   isStarted = false;
   /** If the outer function runs again, an inner step gets this outcome again. */
@@ -45,18 +46,19 @@ export class Position implements StepName {
 
   /** encodeCounts returns undefined if neither the step nor an unfinished inner step has started a child. */
   encodeCounts(): StoredCounts | undefined {
-    const { children, calls } = this.counts;
+    const { children, calls, failedRuns } = this.counts;
     const inner: StoredCounts[2] = [];
     for (const position of this.inner.values()) {
       const counts = position.outcome ? undefined : position.encodeCounts();
       if (counts) inner.push([ownNameOf(position.name), position.count, counts]);
     }
+    if (failedRuns.size > 0) return [children, [...calls], inner, [...failedRuns].slice(0, maxFailedRuns)];
     if (inner.length > 0) return [children, [...calls], inner];
     return children || calls.size ? [children, [...calls]] : undefined;
   }
 
-  restoreCounts([children, calls, inner = []]: StoredCounts): void {
-    this.counts = { children, calls: new Map(calls) };
+  restoreCounts([children, calls, inner = [], failedRuns = []]: StoredCounts): void {
+    this.counts = { children, calls: new Map(calls), failedRuns: new Set(failedRuns) };
     for (const [name, count, counts] of inner) {
       findPosition(this.inner, { name: prefixInside(this) + name, count }).restoreCounts(counts);
     }

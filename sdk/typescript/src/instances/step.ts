@@ -20,7 +20,8 @@ export interface StepOptions {
   atMostOnce?: boolean | undefined;
   /**
    * Says that this is the same work as the step with this name that has just failed. The step then keeps its ID, its inner
-   * steps and its calls. Without this option, the call fails if it uses the name of a failed step again.
+   * steps and its calls, and continues a failed call. Only shared methods are called anew. Without this option, the call fails
+   * if it uses the name of a failed step again.
    */
   retry?: boolean | undefined;
   /**

@@ -110,6 +110,9 @@ export class Steps {
   /** The calls of earlier attempts by their child keys, and the IDs of their runs. */
   readonly #earlierCalls = new Map<string, ChildKeyInfo>();
   readonly #earlierRuns = new Set<string>();
+  /** The child keys of the calls that steps have made in this attempt, and the runs whose failures it has got. */
+  readonly #keysOfSteps = new Set<string>();
+  readonly #failedRuns = new Set<string>();
   #loadingCalls: Promise<void> | undefined;
   #loggedErrors = 0;
   #lastOrder = 0;
@@ -226,12 +229,26 @@ export class Steps {
     return admit();
   }
 
+  /** noteKeyOfStep records the child key of a step's call, and reports whether an earlier execution has used it. */
+  noteKeyOfStep(childKey: string): boolean {
+    const isRepeated = this.#keysOfSteps.has(childKey);
+    this.#keysOfSteps.add(childKey);
+    return isRepeated;
+  }
+
+  /** isFoundUnfailed reports whether an earlier attempt or execution has made a call, and it isn't known to have failed. */
+  isFoundUnfailed(childKey: string, runId: string, isRepeated: boolean): boolean {
+    const earlier = this.#earlierCalls.get(childKey);
+    return (earlier ? !earlier.isContinued : isRepeated) && !this.#failedRuns.has(runId);
+  }
+
   noteOutcomeOfCall(runId: string, title: string): void {
     if (this.#earlierRuns.has(runId)) this.#answers.noteCall(runId, title);
   }
 
   /** noteFailedCall records that a step, or else the method, has got the failure of a call. */
   noteFailedCall(receiver: StepScope | undefined, runId: string, description: string): void {
+    this.#failedRuns.add(runId);
     this.#pending.addFailedCall(this.frameAt(receiver ?? this.scope), runId, description);
   }
 
@@ -389,6 +406,7 @@ export class Steps {
       throw this.#interruptionOf(position);
     }
     frame.throwIfRefusing();
+    this.#pending.retryCalls(position);
     const storing = this.#pending.storeBefore(frame.outer, name);
     if (storing) await storing;
     if (atMostOnce && (this.task.hasChildren || this.#earlierWork.hasUnasked)) {

@@ -24,6 +24,7 @@ interface Child {
  * - After a failed attempt, a failed call is continued in a new run, with its ID, its steps and its own calls. But it keeps its
  *   failure if the method has gone on after it.
  * - The failed call of a method with atMostOnce starts anew instead, unless that could repeat work that must run at most once.
+ * - The same applies within an attempt to the failed call of a step that is retried.
  * - A timer's next try is like a retry, but a cancelled call counts as failed, and calls of shared methods start anew.
  */
 export class FakeChildren {
@@ -54,6 +55,7 @@ export class FakeChildren {
     start: (request: FakeRequest) => FakeCall,
   ): Promise<Call<unknown>> {
     const step = currentStep();
+    step?.takeChildIndex(); // the step's error then shows that it has made calls
     // Nodes recognize a call whose argument has its members in another order.
     const key = nextChildKey(step ?? scope, { ...request, input: sortMembers(request.input) });
     const children = this.#children.get(parent.callId) ?? new Map<string, Child>();
@@ -81,14 +83,23 @@ export class FakeChildren {
 
   /** beginRetry must precede the attempt that follows a failed attempt, and each try of a timer. */
   beginRetry(parent: FakeCall, isTimer = !!parent.request.isTimer): void {
-    const children = this.#children.get(parent.callId);
-    for (const [key, child] of children ?? []) {
-      const { call } = child;
-      const hasFailed = call.status === 'FAILED' || (isTimer && call.status === 'CANCELLED');
-      if (!hasFailed || this.steps.keepsFailure(parent, call)) continue;
-      if (!call.request.method.atMostOnce) child.isContinued = true;
-      else if (!call.hasAtMostOnceWork) children?.delete(key);
+    for (const [key, child] of this.#children.get(parent.callId) ?? [])
+      this.#releaseIfFailed(parent, key, child, isTimer);
+  }
+
+  /** retryCall is like beginRetry for one call, whose step the running attempt retries. */
+  retryCall(parent: FakeCall, runId: string): void {
+    for (const [key, child] of this.#children.get(parent.callId) ?? []) {
+      if (child.call.runId === runId) this.#releaseIfFailed(parent, key, child, false);
     }
+  }
+
+  #releaseIfFailed(parent: FakeCall, key: string, child: Child, withCancelled: boolean): void {
+    const { call } = child;
+    const hasFailed = call.status === 'FAILED' || (withCancelled && call.status === 'CANCELLED');
+    if (!hasFailed || this.steps.keepsFailure(parent, call)) return;
+    if (!call.request.method.atMostOnce) child.isContinued = true;
+    else if (!call.hasAtMostOnceWork) this.#children.get(parent.callId)?.delete(key);
   }
 
   /** endTry drops the calls that the next try of a timer doesn't need. It returns the number of the remaining calls. */

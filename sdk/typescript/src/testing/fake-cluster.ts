@@ -90,9 +90,10 @@ export class FakeCluster {
   readonly #context: Context<unknown> | undefined;
   readonly #store = new FakeStore((row, path, committing) => this.#deleteFolder(row, path, committing));
   readonly #disk = new FakeDisk();
-  readonly #steps = new FakeSteps(
+  readonly #steps: FakeSteps = new FakeSteps(
     () => this.killWorker(),
     ({ request }) => this.#store.get(request.definition, request.key).folder,
+    (parent, runId) => this.#children.retryCall(parent, runId),
   );
   readonly #children = new FakeChildren(this.#steps);
   /** The unfinished calls of timers, and of shared methods. */

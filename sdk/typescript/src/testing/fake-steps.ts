@@ -39,6 +39,7 @@ export class FakeSteps {
   constructor(
     private readonly killWorker: () => void,
     private readonly folderOf: (call: FakeCall) => string | undefined,
+    private readonly retryCall: (parent: FakeCall, runId: string) => void,
   ) {}
 
   hasOutcome({ callId }: FakeCall, step: StepName): boolean {
@@ -128,6 +129,10 @@ export class FakeSteps {
   }
 
   #put(owner: FakeCall, step: MethodStep): void {
+    if (step.status === stepStatuses.callRetried) {
+      this.retryCall(owner, step.name);
+      return;
+    }
     const { callId } = owner;
     const call: CallSteps = this.#calls.get(callId) ?? { steps: new Map(), bytes: 0, textBytes: 0, errors: [] };
     this.#calls.set(callId, call);
