@@ -157,8 +157,10 @@ async def ignore_events(context: Any, events: Any) -> None:
 
 
 @asynccontextmanager
-async def open_page(shop: Shop, build: Build) -> AsyncIterator[Page]:
+async def open_page(shop: Shop, build: Build, *others: type[limpet.Stateful]) -> AsyncIterator[Page]:
     app = limpet.App()
+    for other in others:
+        app.stateful()(other)
 
     @app.stateful()
     class Conversation(Chat[dict[str, str]]):

@@ -247,6 +247,44 @@ async def test_an_operators_retry_does_not_pay_again(build: Build, tool: str, is
     assert len(shop.paid) == 1
 
 
+@in_loop
+async def test_a_call_that_its_caller_continues_finds_its_stored_turn(build: Build) -> None:
+    shop, gate = Shop(), Gate()
+    shop.script([Use("pay", {"dollars": 9}, "a")], ["Done"])
+
+    class Relay(limpet.Stateful):
+        @limpet.method(retries=1)
+        async def send(self) -> None:
+            try:
+                await page.key.chat_and_fail({"message": user("one")})
+            except limpet.CallError:
+                await gate.wait()
+                raise
+
+    async with open_page(shop, build, Relay) as page:
+        page.cls.failures = 1
+        call = await limpet.start(Relay.key("ann").send)
+        await gate.reached.wait()
+        await page.key.remind()
+        before = await page.outlines()
+        gate.opened.set()
+        await call.result()
+        assert await page.outlines() == before
+    assert shop.paid == [9]
+
+
+@in_loop
+async def test_a_large_interrupted_turn_leaves_room_for_the_next_message(build: Build) -> None:
+    shop, gate = Shop(), Gate()
+    shop.script([Use("refund", {"dollars": 9}, "a")], [gate])
+    async with open_page(shop, build) as page:
+        asked = await page.send(message=user("x" * 1_540_000, "one"))  # the turn has it twice
+        await cancel_at(gate, page, {"approvals": [decide(asked.run_id, "a")]})
+        shop.script(["ok"])
+        assert (await page.say("two")).outline == ["|", "ok"]
+    assert shop.seen()[-2:] == ["success: refunded 9", "user: two"] and len(shop.seen()[0]) > 1_000_000
+
+
 @pytest.mark.parametrize("way", ["failure", "failure after the run", "own timeout"])
 @in_loop
 async def test_history_run_uses_an_approval_once(way: str) -> None:

@@ -81,7 +81,7 @@ class Chat(Stored[S]):
         if not hasattr(self, "agent"):
             raise TypeError(f"{type(self).__name__} has no agent: write agent = Agent(...) in the class's body")
         await self.history._open()
-        if request.message and (own := await self._find_own_turn()):
+        if request.message and (own := await self._find_own_turn(request.message.id)):
             return await self._repeat_turn(*own)
         run, answer = await (self._begin_turn(request) if request.message else self._continue_turn(request))
         await self._stream_turn(run.position, [question_of(run.turn), answer.message])
@@ -98,11 +98,14 @@ class Chat(Stored[S]):
         self.publish({"type": "turn", "position": run.position})
         return await self._finish(run.turn, writer.finish_chunk)
 
-    async def _find_own_turn(self) -> tuple[int, Turn] | None:
-        """Returns the turn that a later call has stored for this call, which an operator has now retried."""
+    async def _find_own_turn(self, message_id: str) -> tuple[int, Turn] | None:
+        """Returns the turn that a later call has stored for this call, which an operator or its caller has retried.
+
+        A caller's retry has another run ID, but the ID of the answer stays the same.
+        """
         if self._limpet_task.has_steps:
             async for position, turn, _ in self.history._read_backwards(first_read=1):
-                if turn.call == self.run_id:
+                if (turn.question_id, turn.answer_id) == (message_id, self.history._new_turn(position).answer_id):
                     return position, turn
                 if len(self.history) - position >= self.history._recent:
                     break

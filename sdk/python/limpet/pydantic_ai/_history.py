@@ -36,6 +36,7 @@ from limpet.pydantic_ai._turn_run import Prompt, TurnRun
 T = TypeVar("T")
 
 _TURNS_PER_READ = 10  # a turn can have 3 MiB
+_NEXT_TURN_BYTES = 256 << 10  # an interrupted turn leaves this room for the turn of the call that stores it
 
 
 class History(StoredList[Turn]):
@@ -164,7 +165,7 @@ class History(StoredList[Turn]):
                     if isinstance(history := getattr(instance, name, None), History):
                         start, turns = await history._fold(note.foreign)
                         for position, turn in enumerate(turns, start):
-                            await history._store(position, len(history), turn)
+                            await history._store(position, len(history), turn, _NEXT_TURN_BYTES)
                 await note.write()
             if self._name not in note.ends:
                 note.ends[self._name] = len(self), next((turn.answer_id for turn in await self.last(1)), None)
@@ -204,7 +205,7 @@ class History(StoredList[Turn]):
         question_id, answer_id = (str(uuid.uuid5(uuid.NAMESPACE_OID, f"{call} {position} {n}")) for n in range(2))
         return Turn(call=self._bound_instance().run_id, question_id=question_id, answer_id=answer_id)
 
-    async def _store(self, start: int, end: int, turn: Turn) -> StateError | None:
+    async def _store(self, start: int, end: int, turn: Turn, spare_bytes: int = 0) -> StateError | None:
         """Like `_replace`, but shortens a turn that can't be stored, and then returns the reason.
 
         An error would fail the call, which would forget the turn's payments.
@@ -213,7 +214,7 @@ class History(StoredList[Turn]):
         for is_complete, forms in ((True, turn.complete_forms()), (False, turn.shortened_forms())):
             for form in forms:
                 try:
-                    await self._replace(start, end, [form])
+                    await self._replace(start, end, [form], spare_bytes)
                 except StateError as error:
                     problem = error
                 else:
@@ -221,13 +222,18 @@ class History(StoredList[Turn]):
         assert problem
         raise problem
 
-    async def _replace(self, start: int, end: int, turns: list[Turn]) -> None:
-        """Replaces the turns from `start` to before `end`. If the new turns are too large, the old turns stay."""
+    async def _replace(self, start: int, end: int, turns: list[Turn], spare_bytes: int = 0) -> None:
+        """Replaces the turns from `start` to before `end`.
+
+        The old turns stay if the new turns are too large, or leave the call less room than `spare_bytes`.
+        """
         old = await self.read(start, max(0, len(self) - start))
         self.truncate(start)
         try:
             self.extend(turns + old[end - start :])
+            self._lists_to("add to").check_room(self._name, spare_bytes)
         except Exception:
+            self.truncate(start)
             self.extend(old)
             raise
 
