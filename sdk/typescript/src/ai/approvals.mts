@@ -45,6 +45,10 @@ export function findApproval(messages: readonly ModelMessage[], toolCallId: stri
   const open = findOpenCalls(messages.slice(0, -1)).find((one) => one.call.toolCallId === toolCallId);
   const waiting = open && awaitsApproval(open) ? open.approvalId : undefined;
   const used = given.find(({ approvalId }) => approvalId !== waiting);
-  if (used) throw new AppError('not_waiting', `the last turn doesn't wait for the approval ${show(used.approvalId)}`);
+  if (used) throw approvalUsed(used.approvalId);
   return waiting;
+}
+
+export function approvalUsed(approvalId: string): AppError {
+  return new AppError('not_waiting', `the last turn doesn't wait for the approval ${show(approvalId)}`);
 }

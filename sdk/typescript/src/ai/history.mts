@@ -240,7 +240,7 @@ export class History extends StoredList<Turn> {
     const turnNote = noteContinuedTurn(note, this.#name, this.length - 1, last, []);
     for (const { approvalId } of waiting) owner.waitingTurns.set(approvalId as string, turnNote);
     // A method that catches the agent's error returns without adding the turn, and its commit deletes the note.
-    owner.afterRuns.set(this, () => scope.run(() => this.#storeRecords(note.own)));
+    owner.turnSavers.set(this, () => scope.run(() => this.#storeRecords(note.own)));
   }
 
   get #name(): string {
@@ -339,7 +339,9 @@ function tryToAppend(history: History, turn: Turn): StateError | undefined {
 async function beginTurn(history: History, owner: Owner, messages: readonly ModelMessage[]): Promise<Draft> {
   const length = await history._length();
   if (messages[0]?.role !== 'tool') {
-    return { turn: newTurn(owner), position: length };
+    // A new turn would decline an approval that this call has already used.
+    await owner.turnSavers.get(history)?.();
+    return { turn: newTurn(owner), position: history.length };
   }
   const [last] = await history.last(1);
   const turn = last && unpackTurn(last);

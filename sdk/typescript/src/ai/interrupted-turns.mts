@@ -87,7 +87,9 @@ function foldRecord(record: TurnRecord, last: Turn | undefined): Turn {
     ]);
     showOutcome(turn, tool);
   }
-  const atMostOnce = [...new Set([...turn.atMostOnce, ...record.tools.flatMap(({ once }) => once)])];
+  // A tool without an outcome may have begun an at-most-once step of its own.
+  const begun = record.tools.flatMap(({ once, outcome, toolName }) => (outcome ? once : [...once, toolName]));
+  const atMostOnce = [...new Set([...turn.atMostOnce, ...begun])];
   return { ...turn, call: record.runId, atMostOnce, error: interruptedText, isUnanswered: true, isCutOff: false };
 }
 

@@ -1,5 +1,6 @@
-import { reasonOf } from '../errors.js';
+import { codes, reasonOf, StateError } from '../errors.js';
 import { type CurrentCall, currentCall } from '../instances/current-call.js';
+import { Steps } from '../instances/steps.js';
 import { placeOfSteps, type Scope, StepScope, type Task } from '../scope.js';
 import type { TurnNote } from './note.mjs';
 import type { Room } from './room.mjs';
@@ -19,10 +20,12 @@ export class Owner {
   readonly runs: Run[] = [];
   /** Maps the ID of an approval that a History waits for to the note of its turn. */
   readonly waitingTurns = new Map<string, TurnNote>();
+  /** The IDs of the approvals with which a tool has begun. */
+  readonly usedApprovals = new Set<string>();
   /** In a tool's step, it records that an at-most-once tool of a sub-agent begins. */
   beforeOnce: ((name: string) => Promise<void>) | undefined;
-  /** Has a function for each History that must be updated after the method has returned and its runs have ended. */
-  readonly afterRuns = new Map<object, () => Promise<void>>();
+  /** Maps a History to a function that stores the outcomes of approved tools, unless the method has added their turn. */
+  readonly turnSavers = new Map<object, () => Promise<void>>();
   #hasReturned = false;
 
   /** ambient returns the owner of the calling code, or undefined if that code can't take steps. */
@@ -59,11 +62,14 @@ export class Owner {
 
   async #finish(): Promise<void> {
     await this.endRuns();
-    for (const update of this.afterRuns.values()) {
-      await update().catch((error: unknown) => {
-        if (!this.signal.aborted)
-          this.scope.warn(`an approved tool has run, but its turn can't be stored: ${reasonOf(error)}`);
-      });
+    try {
+      for (const save of this.turnSavers.values()) await save();
+    } catch (error) {
+      if (this.signal.aborted) return;
+      // A commit would delete the note and open the approval again. After a failure, the next call stores the turn.
+      const problem = `an approved tool has run, but its turn can't be stored: ${reasonOf(error)}`;
+      this.scope.refusal ??= { error: new StateError(problem, codes.stepRefused) };
+      Steps.of(this.scope); // the steps throw the refusal, and the method may have taken none
     }
   }
 

@@ -2,7 +2,7 @@ import type { ModelMessage, Tool, ToolExecutionOptions } from 'ai';
 import { invalid, isObject, show } from '../base/options.js';
 import { AppError, isError, NonRetryableError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { currentStep, type StepScope } from '../scope.js';
-import { findApproval, wrapApproval } from './approvals.mjs';
+import { approvalUsed, findApproval, wrapApproval } from './approvals.mjs';
 import { Channel } from './channel.mjs';
 import { decodeError, encodeError } from './error-copies.mjs';
 import type { ToolRecord } from './note.mjs';
@@ -157,7 +157,11 @@ class ToolCall {
     const { messages, toolCallId } = this.options;
     this.#approvalId = findApproval(messages, toolCallId);
     if (this.#approvalId === undefined) return;
-    this.run.note ??= this.run.owner.waitingTurns.get(this.#approvalId);
+    // A method can run its agent again with the same messages, such as after an error of the model.
+    const { usedApprovals, waitingTurns } = this.run.owner;
+    if (usedApprovals.has(this.#approvalId)) throw approvalUsed(this.#approvalId);
+    usedApprovals.add(this.#approvalId);
+    this.run.note ??= waitingTurns.get(this.#approvalId);
     this.run.note?.addDecisions(decisionsIn(messages.at(-1)));
   }
 

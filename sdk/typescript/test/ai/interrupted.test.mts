@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { generateText, isStepCount, type ModelMessage } from 'ai';
-import { App, AppError, type Call, currentCall, Stateful, Stored } from 'limpet';
+import { App, AppError, type Call, currentCall, Stateful, Stored, StoredList } from 'limpet';
 import { type AgentSettings, type ChatRequest, durable, History, withoutStep } from 'limpet/ai';
 import { z } from 'zod';
 import { Gate, settle, waitFor } from '../support.mjs';
@@ -185,6 +185,20 @@ for (const way of ['a step of its own', 'a sub-agent that is still running']) {
   });
 }
 
+test("an approved tool with an unknown outcome can't be regenerated, because it may have paid in a step", async (t) => {
+  const paying = new Gate();
+  const model = new FakeModel(() => [callOf('book', 'a')]);
+  const pay = (signal: AbortSignal | undefined) => [paying.open(), untilAborted(signal)][1];
+  const execute = (_: unknown, { abortSignal }: { abortSignal?: AbortSignal }) =>
+    currentCall().step('pay', () => pay(abortSignal), { atMostOnce: true });
+  const book = { inputSchema: z.object({}), needsApproval: true, execute };
+  const { send, key } = serveChat(t, { model, tools: { book } });
+  const call = await key.chat.start(approvalsOf(await send(say('u1'))));
+  await paying.opened;
+  await cancel(call);
+  await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
+});
+
 test('a later attempt of the same call continues by its steps', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const [shop, agent] = approvingShop();
@@ -280,6 +294,62 @@ for (const way of ['history.run', 'durable', 'durable in a method that catches t
     assert.deepEqual([items.map(({ error }) => error), shop.amounts], [[interrupted], [1]]);
   });
 }
+
+/** serveCatching serves a class whose methods catch the model's error after an approved payment, and go on. */
+function serveCatching(t: TestContext) {
+  const [shop, agent] = approvingShop();
+  const { script } = shop.model;
+  shop.model.script = (request) => (request.n === 2 ? raise(new Error('down')) : script(request));
+  class Catching extends Stored<object> {
+    history = new History();
+    notes = new StoredList<string>();
+
+    async ask(): Promise<string> {
+      const result = await generateText({ ...durable(agent as Shop['agent']), prompt: 'pay' });
+      await this.history.add('pay', result);
+      return result.content.find((part) => part.type === 'tool-approval-request')?.approvalId ?? '';
+    }
+
+    async decide({ id, next }: { id: string; next: 'apologize' | 'fill' | 'repeat' }): Promise<void> {
+      const messages = [...(await this.history.messages()), approve(id)];
+      const answer = () => generateText({ ...durable(agent as Shop['agent']), messages });
+      await assert.rejects(answer(), /down/);
+      if (next === 'apologize') await this.history.add({ role: 'assistant', content: 'Sorry.' });
+      if (next === 'fill') this.notes.append('x'.repeat((3 << 20) - 100));
+      if (next === 'repeat') await answer();
+    }
+
+    async show(): Promise<string[][]> {
+      return (await this.history.last(5)).map(({ answer }) => summarize([answer]));
+    }
+  }
+  const app = new App();
+  const key = app.stateful(Catching, { state: {} }).key('ann');
+  return { ...startCluster(t, app), shop, key };
+}
+
+const paidTurn = ['paying 1 ', 'c1 output-available'];
+
+test("a method that adds another turn after the model's error keeps the approved payment", async (t) => {
+  const { key, takeLog } = serveCatching(t);
+  await key.decide({ id: await key.ask(), next: 'apologize' });
+  assert.deepEqual(await key.show(), [paidTurn, ['Sorry.']]);
+  takeLog(failedRequest);
+});
+
+test("a call fails if it can't store the turn of its approved payment, and the next call stores it", async (t) => {
+  const { key, takeLog } = serveCatching(t);
+  await assert.rejects(key.decide({ id: await key.ask(), next: 'fill' }), { reason: /its turn can't be stored/ });
+  assert.deepEqual(await key.show(), [paidTurn]);
+  takeLog(failedRequest);
+});
+
+test('a method that runs its agent again with the same approval pays once', async (t) => {
+  const { key, shop, takeLog } = serveCatching(t);
+  await assert.rejects(key.decide({ id: await key.ask(), next: 'repeat' }), { code: 'not_waiting' });
+  assert.deepEqual([await key.show(), shop.amounts], [[paidTurn], [1]]);
+  takeLog(failedRequest, /the run ends/);
+});
 
 /** serveDesk serves a class with two histories. Its method `decide` fails after the approved tool. */
 function serveDesk(t: TestContext) {
