@@ -59,7 +59,7 @@ func Example() {
 
 // A task starts a child run on its own worker.
 func ExampleWithRunSticky() {
-	c, err := limpet.New(limpet.WithToken(token), limpet.WithEndpoints("10.0.0.1:7077", "10.0.0.2:7077"))
+	c, err := limpet.New(limpet.WithToken(token), limpet.WithEndpoints("127.0.0.1:7077", "127.0.0.1:7177"))
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -82,7 +82,7 @@ func ExampleWithRunSticky() {
 
 // A run can override what happens when the worker of a Hard run is lost.
 func ExampleWithOnLost() {
-	c, err := limpet.New(limpet.WithToken(token), limpet.WithEndpoints("10.0.0.1:7077"))
+	c, err := limpet.New(limpet.WithToken(token), limpet.WithEndpoints("127.0.0.1:7077"))
 	if err != nil {
 		fmt.Println(err)
 		return

@@ -59,7 +59,7 @@ func (s *Service) LoadChildKeys(ctx context.Context, r *limpetv1.LoadChildKeysRe
 		}
 		workflow, key := child.Split()
 		flow, exists := view.WorkflowByID(workflow)
-		if !exists {
+		if !exists || child.IsOfHook() {
 			continue
 		}
 		if _, isFound := view.ChildRun(child.Unmarked()); child.IsMarked() && (isFound || !view.Has(feature.ContinuedCalls)) {
