@@ -46,7 +46,7 @@ A timer that pauses between two tries starts its next try within two seconds. A 
 			if err := cmp.Or(nameErr, err); err != nil {
 				return &exitError{code: exitUsage, err: err}
 			}
-			if err := c.confirm(yes, input.Line(fmt.Sprintf("forget the %s %q of %s, so that it runs again", kind, title, owner))); err != nil {
+			if err := c.confirm(yes, input.Line(fmt.Sprintf("forget the %s %q of %s, so that it runs again, even if it or a fallback has paid", kind, title, owner))); err != nil {
 				return err
 			}
 			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
@@ -92,7 +92,7 @@ func chooseOwnerOfStep(req *limpetv1.ForgetStepRequest, key string) (owner, next
 	case req.GetCount() < 1:
 		return "", "", fmt.Errorf("--count is %d: must be 1 or higher", req.GetCount())
 	case req.GetRun() != "" && key+req.GetTimer() == "":
-		return "the run " + req.GetRun(), "if the call has ended, continue it with `limpet run retry {}`", nil
+		return "the run " + req.GetRun(), "if the run {} has ended, continue it with `limpet run retry {}`", nil
 	case req.GetRun() != "" || key == "" || req.GetTimer() == "":
 		return "", "", errors.New("name either a call with --run, or a timer with --key and --timer")
 	case !hasSlash:

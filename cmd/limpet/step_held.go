@@ -57,7 +57,7 @@ func listHeldCalls(ctx context.Context, a limpetv1.AdminClient) (all []*limpetv1
 
 func newReleaseSteps(c *client) *cobra.Command {
 	return newSettleCommand(c, false, "let the held work of %s run", "released", &cobra.Command{
-		Use: "release [RUN...]", Short: "Let held calls run the work that they haven't begun before the restore",
+		Use: "release [RUN...]", Short: "Let held calls run their at-most-once work, even if it has run since the backup",
 		Long: `Let held calls run their step or method. Use it only for calls that have had no effect since the backup, neither in this step nor
 in a later one, because a payment would be made twice otherwise. The calls are no longer in doubt, so their later steps aren't held.
 "limpet step held" lists the calls.`,
@@ -69,7 +69,7 @@ func newInterruptSteps(c *client) *cobra.Command {
 	return newSettleCommand(c, true, "mark the held work of %s as interrupted", "interrupted", &cobra.Command{
 		Use: "interrupt [RUN...]", Short: "Let held calls go on without the work that they may have done before the restore",
 		Long: `Mark the held work of calls as interrupted, so that it never runs. A step raises StepInterrupted, as after a lost worker, and
-its method goes on from there. The call's next step that runs at most once is held again. If the whole method runs at most once,
+its method goes on from there. A timer that doesn't catch it keeps failing. The call's next step that runs at most once is held again. If the whole method runs at most once,
 its call fails. "limpet step held" lists the calls.`,
 		Example: "  limpet step interrupt 01978f 01979a\n  limpet step interrupt --all",
 	})

@@ -323,10 +323,10 @@ func (r *Replay) addRun(b *replayBatch, p *fsm.ReplayPlan) {
 	}
 	switch {
 	case !b.view.MustVersion(run.Version).IsMethod():
-	case len(p.Record.Steps) > 0:
-		addNote(&out.Notes, NoteStepsKept, id, "the call keeps its stored steps, whose functions don't run again; the rest of its method does")
+	case p.Record.HasStepsOrCalls():
+		addNote(&out.Notes, NoteStepsKept, id, "the call keeps its stored steps and its calls of other keys, which don't run again; the rest of its method does")
 	case run.StartedWall != 0:
-		addNote(&out.Notes, NoteCallRepeated, id, "the call has started before, and may have had an effect; it takes effect again unless it is the key's last_call")
+		addNote(&out.Notes, NoteCallRepeated, id, "the call has started before, and may have had an effect, which its method now repeats")
 	}
 	if p.MayRepeatChildren {
 		addNote(&out.Notes, NoteChildrenUnknown, id, "an earlier release has stored the run without its child runs; if a failed task has started any, it starts new ones")
