@@ -141,7 +141,7 @@ func TestAtMostOnceCallWithAnotherArgumentIsRefused(t *testing.T) {
 			_, _ = b.run.Call(ctx, "wallet", int(ctx.RetryCount()))
 			_, _ = b.once.Call(ctx, "wallet", int(ctx.RetryCount()))
 			return failFirstAttempt(ctx)
-		}), limpet.CodeStepRefused, "call shop/wallet once can't begin", "call of shop.once (run ", "limpet step forget --call ")
+		}), limpet.CodeStepRefused, "call shop/wallet once runs at most once, and can't begin", "call of shop.once (run ", "limpet step forget --call ")
 		b.want(t, "wallet, wallet, wallet")
 		lookups.want(t, "shop.run, shop.once")
 	})
@@ -181,7 +181,10 @@ func TestFailureNamesTheStoredAnswersAndTheCures(t *testing.T) {
 				}
 				return failure
 			}
-			note := []string{`stored error of the step "reserve"`, "earlier call shop/wallet run (run ", "Independent", "forget 'reserve' --", "forget --call "}
+			note := []string{
+				`stored error of the step "reserve"`, "outcome of the call shop/wallet run (run ", "a retry is enough",
+				"Independent", "forget 'reserve' --", "The call may have taken effect", "forget --call ", "only if it has had no effect",
+			}
 			got, _ := errors.AsType[*limpet.RunError](b.order(body))
 			if synctest.Wait(); got.Code != declined.Code {
 				wantText(t, got.Message, note...)
@@ -189,7 +192,8 @@ func TestFailureNamesTheStoredAnswersAndTheCures(t *testing.T) {
 				t.Errorf("got the message %q, want only the program's", got.Message)
 			}
 			wantText(t, log.String(), append(note, "--run "+got.RunID)...)
-			wantText(t, b.tryTimer(body).Error, append(note, "--key 'shop/order' --timer", "call a shared method")...)
+			wantText(t, b.tryTimer(body).Error, append(note, "--key 'shop/order' --timer NAME", "limpet key get 'shop/order'",
+				"set the timer again and return", "call a shared method")...)
 		})
 	}
 }

@@ -92,7 +92,8 @@ type StepInterruptedError struct {
 // Error names the step, its outer steps and its ID.
 func (e *StepInterruptedError) Error() string {
 	title := cmp.Or(e.title, strconv.Quote(e.Name))
-	return fmt.Sprintf("the step %s was interrupted, and must not run again; check whether it took effect (step ID %s)", title, e.ID)
+	return fmt.Sprintf("the step %s was interrupted, and must not run again; check its outcome (step ID %s). "+
+		"It %s, so use `limpet step forget` only if it has had no effect", title, e.ID, repeatsEffect)
 }
 
 // Is reports whether target is [ErrStepInterrupted].

@@ -17,6 +17,9 @@ const (
 	maxStepWarnings = 20
 	// maxNamesInNote limits the steps and the calls that the note of a failure lists.
 	maxNamesInNote = 3
+
+	// repeatsEffect is the warning that precedes the advice to forget a step or a call that may have run.
+	repeatsEffect = "may have taken effect, and forgetting it repeats the effect"
 )
 
 // notePattern matches a note in the message of a failure. Names are quoted, so a note has one line.
@@ -42,12 +45,19 @@ func (e notedError) appendTo(message string) string {
 	}) + "\n(" + e.note + ")"
 }
 
+// notedStep is a step whose stored error an attempt has got.
+type notedStep struct {
+	stepKey
+	isAtMostOnce bool
+}
+
 // noteStoredError remembers for the note that a step has returned an error from an earlier attempt.
 func (s *methodSteps) noteStoredError(step *methodStep, record *limpetv1.MethodStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if record.GetOrder() <= s.loadedOrder && len(s.notedSteps) < maxNamesInNote && !slices.Contains(s.notedSteps, step.stepKey) {
-		s.notedSteps = append(s.notedSteps, step.stepKey)
+	noted := notedStep{step.stepKey, isAtMostOnceRecord(record)}
+	if record.GetOrder() <= s.loadedOrder && len(s.notedSteps) < maxNamesInNote && !slices.Contains(s.notedSteps, noted) {
+		s.notedSteps = append(s.notedSteps, noted)
 	}
 }
 
@@ -66,38 +76,74 @@ func (s *methodSteps) explainFailure(failure error) error {
 	s.mu.Lock()
 	steps, calls := slices.Clone(s.notedSteps), slices.Clone(s.notedCalls)
 	s.mu.Unlock()
-	var answers, cures []string
-	for _, step := range steps {
-		answers = append(answers, "the stored error of the step "+step.String())
-	}
-	for _, call := range calls {
-		answers = append(answers, fmt.Sprintf("the outcome of the earlier call %s (run %s)", call.title, call.runID))
-	}
-	if len(steps) > 0 {
-		cures = append(cures, "To run an ordinary step again in each retry, give it the option Independent. To run it once more, use "+s.forgetCommand(steps[0])+".")
-	}
-	if len(calls) > 0 {
-		cures = append(cures, "To repeat a failed call in each retry, make it in a step with the option Independent. To call once more, use "+
-			s.forgetCallCommand(calls[len(calls)-1].runID)+".")
-	}
-	isTimer := isTimerCall(s.task)
-	if len(calls) > 0 && isTimer {
-		cures = append(cures, "For a fresh answer in each try of a timer, call a shared method, or set the timer again and return.")
-	}
-	if len(answers) == 0 {
+	if len(steps) == 0 && len(calls) == 0 {
 		return failure
 	}
-	note := "limpet: this attempt has got " + strings.Join(answers, ", and ") + ", so that it takes the path of earlier attempts. " + strings.Join(cures, " ")
+	note := "limpet: this attempt has got " + describeAnswers(steps, calls) + ". " + strings.Join(s.listCures(steps, calls), ". ") + "."
 	s.task.putLog("WARN", note, func(error) {}) // nodes can refuse the lines of an attempt that is over
 	// The message of an AppError belongs to the program, but a timer has no caller that reads it.
-	if _, isApp := errors.AsType[*AppError](failure); isApp && !isTimer {
+	if _, isApp := errors.AsType[*AppError](failure); isApp && !isTimerCall(s.task) {
 		return failure
 	}
 	return notedError{failure, note}
 }
 
-// forgetCommand returns the command that removes a stored step.
+// describeAnswers names the steps and the calls of a note.
+func describeAnswers(steps []notedStep, calls []*childCall) string {
+	var answers, stepNames, callNames []string
+	for _, step := range steps {
+		stepNames = append(stepNames, step.String())
+	}
+	for _, call := range calls {
+		callNames = append(callNames, fmt.Sprintf("%s (run %s)", call.title, call.runID))
+	}
+	if len(steps) > 0 {
+		answers = append(answers, "the stored error of the step "+strings.Join(stepNames, ", ")+", whose function didn't run again")
+	}
+	if len(calls) > 0 {
+		answers = append(answers, "the earlier outcome of the call "+strings.Join(callNames, ", ")+", which wasn't made again")
+	}
+	return strings.Join(answers, ", and ")
+}
+
+// listCures returns the advice of a note as sentences. The safe ways come first, because the others can repeat a payment.
+func (s *methodSteps) listCures(steps []notedStep, calls []*childCall) []string {
+	const noLaterStep = "no later step, such as a fallback or an undo, depends on its"
+	cures := []string{"If the failure has another cause, a retry is enough"}
+	isTimer := isTimerCall(s.task)
+	if isTimer {
+		cures = append(cures, "To start from the top, set the timer again and return")
+	}
+	if isTimer && len(calls) > 0 {
+		cures = append(cures, "To poll, call a shared method")
+	}
+	if slices.ContainsFunc(steps, func(step notedStep) bool { return step.isAtMostOnce }) {
+		cures = append(cures, "An at-most-once step "+repeatsEffect)
+	}
+	if len(steps) > 0 {
+		ways := s.bareForgetCommand(steps[0].stepKey)
+		if slices.ContainsFunc(steps, func(step notedStep) bool { return !step.isAtMostOnce }) {
+			ways = "the option Independent or " + ways
+		}
+		cures = append(cures, "Use "+ways+" only if the step has had no effect and "+noLaterStep+" error")
+	}
+	if len(calls) > 0 {
+		cures = append(cures, "The call "+repeatsEffect, "Use "+s.bareForgetCallCommand(calls[len(calls)-1].runID)+
+			", or a step with the option Independent around a call that fails, only if it has had no effect and "+noLaterStep+" outcome")
+	}
+	if isTimer {
+		cures = append(cures, s.timerHint())
+	}
+	return cures
+}
+
+// forgetCommand is like bareForgetCommand. In a timer, it also says how to complete the command.
 func (s *methodSteps) forgetCommand(step stepKey) string {
+	return s.addTimerHint(s.bareForgetCommand(step))
+}
+
+// bareForgetCommand returns the command that removes a stored step.
+func (s *methodSteps) bareForgetCommand(step stepKey) string {
 	outer, own := limpetv1.SplitStepName(step.name)
 	command := "limpet step forget " + quoteForShell(own)
 	for _, countAndName := range outer {
@@ -109,17 +155,34 @@ func (s *methodSteps) forgetCommand(step stepKey) string {
 	return "`" + command + "`"
 }
 
-// forgetCallCommand returns the command after which a call of another key is made anew.
-func (s *methodSteps) forgetCallCommand(runID string) string {
+// bareForgetCallCommand returns the command after which a call of another key is made anew.
+func (s *methodSteps) bareForgetCallCommand(runID string) string {
 	return "`limpet step forget --call " + runID + s.flagsForCall() + "`"
 }
 
-// flagsForCall returns the flags that select the running call. A worker doesn't know the name of the timer that has made its call.
+// flagsForCall returns the flags that select the running call.
 func (s *methodSteps) flagsForCall() string {
 	if isTimerCall(s.task) {
-		return fmt.Sprintf(" --key %s --timer TIMER", quoteForShell(s.task.scope.class+"/"+s.task.scope.key))
+		return " --key " + s.quoteKey() + " --timer NAME"
 	}
 	return " --run " + s.task.RunID()
+}
+
+// addTimerHint appends timerHint to a command if a timer has made the running call.
+func (s *methodSteps) addTimerHint(command string) string {
+	if isTimerCall(s.task) {
+		return command + " (" + s.timerHint() + ")"
+	}
+	return command
+}
+
+// timerHint says where to find the name of the call's timer, which a worker doesn't know.
+func (s *methodSteps) timerHint() string {
+	return "`limpet key get " + s.quoteKey() + "` shows the timer's name"
+}
+
+func (s *methodSteps) quoteKey() string {
+	return quoteForShell(s.task.scope.class + "/" + s.task.scope.key)
 }
 
 // quoteForShell keeps a shell from expanding a name or a key, which can come from a user.

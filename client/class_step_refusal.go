@@ -124,9 +124,9 @@ func (s *methodSteps) awaitEarlierWork(ctx context.Context, owner *runningStep, 
 			return err
 		}
 		if hasTimedOut {
-			return s.refuse(owner, CodeStepRefused, fmt.Sprintf("the new at-most-once %s can't begin, because an earlier attempt has begun the at-most-once %s, "+
-				"and this attempt hasn't asked for it. If a name or an argument has changed, both may have the same effect. Restore the earlier name or argument, "+
-				"or check the effect, and then use %s", title, unasked, command))
+			return s.refuse(owner, CodeStepRefused, fmt.Sprintf("the %s runs at most once, and can't begin: an earlier attempt has begun %s, which also runs "+
+				"at most once, and this attempt hasn't asked for it. If both are the same work, deploy code that uses the old name or the old argument. "+
+				"The earlier work %s, so use %s only if it has had no effect", title, unasked, repeatsEffect, command))
 		}
 		if timeout == nil {
 			timeout = time.After(earlierWorkGrace)
@@ -156,10 +156,10 @@ func (s *methodSteps) findUnaskedWork() (title, command string, changed <-chan s
 	}
 	switch {
 	case len(s.unaskedSteps) > 0:
-		title, command = "step "+s.unaskedSteps[0].String(), s.forgetCommand(s.unaskedSteps[0])
+		title, command = "the step "+s.unaskedSteps[0].String(), s.forgetCommand(s.unaskedSteps[0])
 	case len(s.unaskedCalls) > 0:
 		call := s.unaskedCalls[0]
-		title, command = fmt.Sprintf("call of %s (run %s)", call.GetWorkflow(), call.GetRunId()), s.forgetCallCommand(call.GetRunId())
+		title, command = fmt.Sprintf("a call of %s (run %s)", call.GetWorkflow(), call.GetRunId()), s.addTimerHint(s.bareForgetCallCommand(call.GetRunId()))
 	default:
 		return "", "", nil
 	}

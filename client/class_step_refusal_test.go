@@ -144,7 +144,7 @@ func TestRenamedAtMostOnceStepIsRefused(t *testing.T) {
 			_ = ran.step(ctx, fmt.Sprint("plan ", ctx.RetryCount()), nil)
 			_ = ran.step(ctx, fmt.Sprint("pay ", ctx.RetryCount()), nil, limpet.AtMostOnce())
 			return nil
-		}), limpet.CodeStepRefused, `step "pay 1" can't begin`, `at-most-once step "pay 0"`, "limpet step forget 'pay 0' --run ")
+		}), limpet.CodeStepRefused, `step "pay 1" runs at most once, and can't begin`, `has begun the step "pay 0"`, "limpet step forget 'pay 0' --run ")
 		ran.want(t, "plan 0, pay 0, plan 1")
 	})
 }

@@ -59,7 +59,7 @@ type methodSteps struct {
 	changed      chan struct{}
 	refusal      *StateError
 	// notedSteps and notedCalls contain the stored answers for the note of a failure; see class_step_messages.go.
-	notedSteps []stepKey
+	notedSteps []notedStep
 	notedCalls []*childCall
 	// warned contains the names of the steps that have had a warning, by topic.
 	warned map[string][]string
