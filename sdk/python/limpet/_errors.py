@@ -23,6 +23,7 @@ TIMEOUT = "limpet.timeout"
 WORKER_LOST = "limpet.worker_lost"
 
 NOTE_MARK = "Note from Limpet: "  # begins the line that explains the stored answers of a failed attempt
+REPEATS_EFFECT = "may have taken effect, and forgetting it repeats the effect"
 
 
 class CallError(Exception):
@@ -138,7 +139,8 @@ class StepInterrupted(NonRetryableError):
         title = self.args[2] if self.args[2:] else repr(self.name)
         return (
             f"the step {title} with the ID {self.step_id} was interrupted, and must not run again: "
-            "catch limpet.StepInterrupted, and check whether the step took effect"
+            f"catch limpet.StepInterrupted, and check its outcome. It {REPEATS_EFFECT}, "
+            "so use `limpet step forget` only if it has had no effect"
         )
 
 

@@ -194,7 +194,7 @@ async def test_timer_that_polls_is_told_how_to_ask_anew() -> None:
         await shops.run(poll, "plan")
         timer = shops.cluster.timers(shops.cls, "order")["run"]
     assert (timer.failures, shops.events) == (3, ["status"])
-    assert "call a shared method" in timer.error.reason and "--key shop/order --timer TIMER" in timer.error.reason
+    assert "call a shared method" in timer.error.reason and "--key shop/order --timer NAME" in timer.error.reason
 
 
 async def test_timer_with_too_many_calls_halts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -243,9 +243,7 @@ async def test_call_with_a_fresh_timestamp_does_not_pay_again(new_work: str) -> 
         if new_work == "ordinary call":
             await shops.run(order)
         else:
-            with pytest.raises(
-                limpet.CallError, match=r"must not begin.*limpet step forget --call \S+ --run"
-            ) as caught:
+            with pytest.raises(limpet.CallError, match=r"can't begin.*limpet step forget --call \S+ --run") as caught:
                 await shops.run(order)
             assert (caught.value.code, shops.events) == ("limpet.step_refused", ["card"])
     assert now() == (0 if new_work == "ordinary call" else 10)

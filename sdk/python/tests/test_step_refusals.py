@@ -110,7 +110,7 @@ async def test_failure_after_a_stored_error_names_the_cures(
         if way == "plan":
             await shop.key("k").plan()
             await cluster.advance("1s")
-            failure, place = cluster.timers(shop, "k")["order"].error, "--key shop/k --timer TIMER"
+            failure, place = cluster.timers(shop, "k")["order"].error, "--key shop/k --timer NAME"
         else:
             with pytest.raises(limpet.CallError) as caught:
                 await shop.key("k").order()

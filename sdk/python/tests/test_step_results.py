@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import http.client
 import io
 import threading
@@ -149,6 +150,9 @@ async def test_blocking_function_keeps_its_result_after_a_cancellation(limit: st
 @pytest.mark.parametrize("end", ["timeout", "cancellation"])
 @in_virtual_time
 async def test_step_in_finally_is_named_once(end: str, caplog: pytest.LogCaptureFixture) -> None:
+    gc.collect()  # asyncio logs the errors of abandoned tasks of earlier tests when it frees them
+    caplog.clear()
+
     async def order(_: Any) -> None:
         try:
             await asyncio.sleep(3600)
@@ -201,7 +205,9 @@ async def test_timer_whose_result_cannot_be_stored_posts_once(
         await cluster.advance("7s")
     assert (posts, [error.code for error in errors]) == ([1], [code] * 3)
     assert len({str(error).partition("; the function has run")[0] for error in errors}) == 1
-    command = "`limpet step forget 'post it' --key shop/k --timer TIMER`"
+    command = (
+        "`limpet step forget 'post it' --key shop/k --timer NAME` (`limpet key get shop/k` shows the timer's name)"
+    )
     assert [str(error).count(command) for error in errors] == [1] * 3
 
 

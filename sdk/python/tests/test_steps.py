@@ -203,6 +203,14 @@ async def test_value_without_a_type_names_the_problem_before_the_advice(value: A
     assert reason.index("Return plain data") < reason.index("annotate the function's result, or pass returns=")
 
 
+async def test_unsupported_type_gets_only_the_first_sentence_of_pydantic() -> None:
+    class Intent:
+        pass
+
+    reason = (await failure_of(lambda _: limpet.step("a", Intent, returns=Intent))).reason
+    assert "Unable to generate" in reason and "arbitrary_types_allowed" not in reason and "\n" not in reason
+
+
 async def test_unusable_function_is_refused_before_it_runs() -> None:
     def undefined() -> "Undefined":  # noqa: F821
         pytest.fail("the function has run")

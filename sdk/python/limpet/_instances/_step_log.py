@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from limpet._base._stack import stack_of
 from limpet._base._step_name import Identity, quote_name
-from limpet._instances._advice import forget_step_command
+from limpet._instances._advice import forget_command
 from limpet._instances._failure import reason_of
 from limpet._instances._running_step import RunningStep
 from limpet._task import Scope, StepRecord, StepScope
@@ -46,7 +46,7 @@ class StepLog:
     def wait_for_cancellation(self, record: StepRecord) -> Iterator[None]:
         """Explains the wait of a step that an earlier attempt has cancelled."""
         title = f"the step {quote_name(*record.identity)}, in call {self._call_id},"
-        advice = f"To let its function run, remove the step with `{forget_step_command(record.identity, self._method)}`"
+        advice = f"To let its function run, remove the step with {forget_command(record.identity, self._method)}"
         self._warn(
             "waiting",
             lambda: f"{title} was cancelled in an earlier attempt, so it waits until it is cancelled again. {advice}",

@@ -7,7 +7,7 @@ from typing import Any
 from limpet._base._step_name import quote_name
 from limpet._base._values import find_iterator
 from limpet._errors import BAD_STATE, STATE_LIMIT, StateError
-from limpet._instances._advice import forget_step_command
+from limpet._instances._advice import forget_command
 from limpet._instances._step_error import read_code, read_items, rebuild_error
 from limpet._instances._step_items import StepItems
 from limpet._state._read_back import without_type_advice
@@ -96,7 +96,7 @@ def read_record(record: StepRecord, result_type: ResultType, method: Scope) -> A
     if record.status == StepStatus.UNSTORABLE:
         raise StateError(
             f"{rebuild_error(record.value, record.error)}; the function has run in an earlier attempt, and runs again "
-            f"only after you have removed this error with `{forget_step_command(record.identity, method)}`",
+            f"only after you have removed this error with {forget_command(record.identity, method)}",
             STATE_LIMIT if read_code(record.value) == STATE_LIMIT else BAD_STATE,
         )
     raise copy_error(record)
@@ -125,7 +125,7 @@ def replay_items(record: StepRecord, items: StepItems, method: Scope) -> None:
 def _describe_misfit(record: StepRecord, error: StateError, method: Scope) -> StateError:
     return StateError(
         f"the stored value of the step {quote_name(record.name)} doesn't fit its type: {error}; let the type read the "
-        f"earlier value, or remove the step with `{forget_step_command(record.identity, method)}`: "
+        f"earlier value, or remove the step with {forget_command(record.identity, method)}: "
         "then its function runs again"
     )
 
@@ -134,6 +134,6 @@ def advise_to_forget(error: StateError, record: StepRecord, method: Scope) -> St
     """Returns the error for the attempt that has stored it in the place of a result."""
     return StateError(
         f"{error}; the function has run, so later attempts get this error until you remove it with "
-        f"`{forget_step_command(record.identity, method)}`",
+        f"{forget_command(record.identity, method)}",
         error.code,
     )

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 
 from limpet._base._step_name import Identity, outer_steps, quote_name
 from limpet._child_keys import step_id_in
-from limpet._errors import STEP_REFUSED, Refusal
-from limpet._instances._advice import forget_call_command, forget_step_command
+from limpet._errors import REPEATS_EFFECT, STEP_REFUSED, Refusal
+from limpet._instances._advice import forget_command
 from limpet._instances._step_error import read_children
 from limpet._task import ChildKey, Scope, StepRecord
 
@@ -57,13 +57,13 @@ class Unasked:
         """Returns the title of an unasked step or call, and the command that forgets it."""
         while step := next(iter(self._steps), None):
             if self.answered.isdisjoint(outer_steps(step[0])):
-                return f"the step {quote_name(*step)}", forget_step_command(step, self._method)
+                return f"the step {quote_name(*step)}", forget_command(step, self._method)
             del self._steps[step]
         while call := next(iter(self._calls), None):
             caller = self._callers.get(step_id_in(call.key))
             if not caller or self.answered.isdisjoint([caller, *outer_steps(caller[0])]):
                 title = f"a call of {call.workflow} (run {call.run_id})"
-                return title, forget_call_command(call.run_id, self._method)
+                return title, forget_command(call.run_id, self._method)
             del self._calls[call]
         return None
 
@@ -76,8 +76,9 @@ class Unasked:
                     await self._changed.wait()
         if unasked := self.describe_first():
             raise Refusal(
-                f"{title} runs at most once, and must not begin: an earlier attempt has begun {unasked[0]}, which also "
-                "runs at most once, and this attempt hasn't asked for it. Both may be the same work. Use the earlier "
-                f"name and argument, or check the effect and remove the earlier work with `{unasked[1]}`",
+                f"{title} runs at most once, and can't begin: an earlier attempt has begun {unasked[0]}, which also "
+                "runs at most once, and this attempt hasn't asked for it. If both are the same work, deploy code that "
+                f"uses the old name or the old argument. The earlier work {REPEATS_EFFECT}, so use {unasked[1]} "
+                "only if it has had no effect",
                 STEP_REFUSED,
             )

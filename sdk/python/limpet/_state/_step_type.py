@@ -3,6 +3,7 @@
 import asyncio
 import collections.abc
 import functools
+import re
 import typing
 from typing import Any
 
@@ -29,7 +30,9 @@ class StepType:
         try:
             self._type = StateType("a step", dict[str, annotation], copies_defaults=True, allows_booleans=not is_item)
         except TypeError as error:
-            raise TypeError(f"pydantic doesn't support {annotation!r}: {error.__cause__ or error}") from None
+            # After its first sentence, pydantic advises settings of a model, which don't help here.
+            problem = re.split(r"\.\s|\n", str(error.__cause__ or error), maxsplit=1)[0]
+            raise TypeError(f"pydantic doesn't support {annotation!r}: {problem}") from None
         self.can_convert = self._type.can_convert
 
     def encode(self, value: Any) -> tuple[str, Any]:
