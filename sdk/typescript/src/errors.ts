@@ -107,6 +107,9 @@ export class StateError extends NonRetryableError {
   }
 }
 
+/** repeatsEffect is the warning that precedes the advice to forget a step or a call that may have run. */
+export const repeatsEffect = 'may have taken effect, and forgetting it repeats the effect';
+
 /**
  * StepInterrupted reports that a step with the option `atMostOnce` has begun, but has no stored outcome. Its function may
  * have taken effect. Unless the method catches it, the call fails with the code 'limpet.step_interrupted'.
@@ -124,7 +127,8 @@ export class StepInterrupted extends NonRetryableError {
   ) {
     super(
       `the step ${shownName} was interrupted, and doesn't run again, because it runs at most once; ` +
-        `check whether it took effect (its ID is ${stepId})`,
+        `check its outcome (its ID is ${stepId}). It ${repeatsEffect}, ` +
+        'so use `limpet step forget` only if it has had no effect',
     );
   }
 }

@@ -215,7 +215,8 @@ for (const [cause, code, fn] of [
       const { failures, error } = cluster.timers(carts, "k'$x").t ?? assert.fail();
       assert.deepEqual([posts, failures, error?.code], [1, tries, code]);
       assert.deepEqual(error?.reason.match(/`limpet .*?`/g), [
-        "`limpet step forget 'notify' --key 'cart/k'\\''$x' --timer TIMER`",
+        "`limpet step forget 'notify' --key 'cart/k'\\''$x' --timer NAME`",
+        "`limpet key get 'cart/k'\\''$x'`",
       ]);
     }
   });

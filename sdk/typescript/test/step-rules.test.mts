@@ -4,8 +4,7 @@ import { test } from 'node:test';
 import { App, AppError, type CallError, type CurrentCall, currentCall, Folder, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { putNote } from '../dist/instances/key-note.js';
-import { forgetErrors } from '../dist/instances/step.js';
-import { currentScope, placeOfSteps, type Scope } from '../dist/scope.js';
+import { currentScope, type Scope } from '../dist/scope.js';
 import { bank, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
 
@@ -46,7 +45,7 @@ test('a retry after an undo gets the same error, and says how to remove it', asy
       });
   });
   const reason =
-    /^declined\nNote: .*error of the step 'charge'.*`limpet step forget 'charge' --run [\w-]+`.*independent: true/;
+    /^declined\nNote: .*error of the step 'charge'.*a retry is enough\. Use \{ independent: true \} or `limpet step forget 'charge' --run [\w-]+` only if/;
   await assert.rejects(ordering, { code: 'limpet.crash', reason });
   assert.deepEqual(effects, ['reserve', 'charge refused', 'release']);
 });
@@ -72,24 +71,6 @@ test('each execution of an outer function gets the kept error of its inner step'
   await retried((call) => call.step('checkout', checkout).catch(() => call.step('checkout', checkout, { retry })));
   assert.deepEqual([executions, effects], [4, ['card refused', 'wallet']]);
 });
-
-for (const isStored of [true, false]) {
-  test(`an adapter can forget an error that is ${isStored ? 'stored and replayed' : 'still pending'}`, async () => {
-    const { refuseOnce } = bank();
-    const answer = await retried(async (call, attempt, { cluster }) => {
-      if (isStored && attempt === 1) cluster.killWorkerAfterStep('log');
-      return call
-        .step('model', () => refuseOnce('model'))
-        .catch(async (error) => {
-          if (isStored) await call.step('log', ignore);
-          await forgetErrors(placeOfSteps() as Scope, ['model', 'unknown']);
-          await call.step('cleanup', ignore);
-          throw error;
-        });
-    });
-    assert.equal(answer, 'model');
-  });
-}
 
 test('a failed call keeps its failure after a fallback, unless an independent step has made it', async () => {
   for (const isWrapped of [false, true]) {
@@ -360,7 +341,7 @@ test("the note about stored answers leaves an AppError's message alone, except i
   await run('k', (self) => self.timer('t').run(register(poll)));
   await cluster.advance('1m');
   const cures =
-    /^pending\nNote: .*call cart\/bank run \(run [\w-]+\).*--call [\w-]+ --key 'cart\/k' --timer TIMER.*shared method/;
+    /^pending\nNote: .*call cart\/bank run \(run [\w-]+\).*shared method.*--call [\w-]+ --key 'cart\/k' --timer NAME.*`limpet key get 'cart\/k'`/;
   assert.match(cluster.timers(carts, 'k').t?.error?.reason ?? '', cures);
   let attempts = 0;
   const action = register(() => poll().catch((error) => (++attempts === 1 ? fail() : Promise.reject(error))));

@@ -1,5 +1,6 @@
 import { outerStepsOf, prefixInside } from '../base/step-name.js';
 import { untilAborted, within } from '../base/waiting.js';
+import { repeatsEffect } from '../errors.js';
 import { type Scope, stepStatuses, type Task } from '../scope.js';
 import type { ChildKeyInfo, MethodStep, StepName } from '../wire/generated.js';
 import { idOfStep, isAtMostOnce } from './earlier-steps.js';
@@ -85,8 +86,9 @@ export class EarlierWork {
     const earlier = step ? titleOfStep(step.name) : `a call of ${call.workflow} (run ${call.runId})`;
     return (
       `${title} runs at most once, and can't begin: an earlier attempt has begun ${earlier}, which also runs at most ` +
-      "once, and this attempt hasn't asked for it. If a name or an argument has changed, both can be the same work. " +
-      `Restore the name or the argument, or check the effect and run ${commandToForget(step ?? call, this.scope)}`
+      "once, and this attempt hasn't asked for it. If both are the same work, deploy code that uses the old name or " +
+      `the old argument. The earlier work ${repeatsEffect}, so use ${commandToForget(step ?? call, this.scope)} ` +
+      'only if it has had no effect'
     );
   }
 

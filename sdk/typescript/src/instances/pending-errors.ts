@@ -124,14 +124,6 @@ export class PendingErrors {
     return this.#storing;
   }
 
-  /** forget makes the errors of a step unkept, whether they are stored or not. The promise never rejects. */
-  forget(position: Position): Promise<void> | undefined {
-    for (const error of this.#byName.get(position.name)?.errors ?? []) error.isKept = false;
-    const kept = position.keptErrors.splice(0);
-    if (kept.length > 0) this.#write(kept.map((error) => ({ ...error, isKept: false })));
-    return this.#storing;
-  }
-
   #store({ errors, use: { frame, position }, failed, problem }: Pending): void {
     this.#byName.delete(failed.name);
     position.latestError = undefined;

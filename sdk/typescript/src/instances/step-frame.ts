@@ -143,11 +143,6 @@ export class StepFrame {
     return this.#uses.get(name)?.freed;
   }
 
-  /** positionOf returns the step that the next use of a stored name gets, if the frame has asked for it before. */
-  positionOf(name: string): Position | undefined {
-    return this.positions.get(keyOf({ name, count: this.#counts.get(name) ?? 1 }));
-  }
-
   beginUse(name: string, isRetry: boolean): Use {
     throwIfRefused(this.place);
     if (this.refusesSteps) {

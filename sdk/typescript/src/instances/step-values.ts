@@ -79,15 +79,29 @@ export function adviseToForget(step: StepName, scope: Scope): string {
   return `${commandToForget(step, scope)} removes the step, and its function then runs again`;
 }
 
-/** commandToForget returns the command that removes a step, or the call of another key with a run ID. */
-export function commandToForget(target: StepName | { runId: string }, { definition, key, task }: Scope): string {
-  const { isTimer, runId } = task as Task;
-  // A worker doesn't know the name of the timer that has made its call.
-  const call = isTimer ? `--key ${quoteForShell(`${definition.name}/${key}`)} --timer TIMER` : `--run ${runId}`;
+/** commandToForget is like bareCommandToForget. In a timer, it also says how to complete the command. */
+export function commandToForget(target: StepName | { runId: string }, scope: Scope): string {
+  const hint = timerHint(scope);
+  return bareCommandToForget(target, scope) + (hint && ` (${hint})`);
+}
+
+/** bareCommandToForget returns the command that removes a step, or the call of another key with a run ID. */
+export function bareCommandToForget(target: StepName | { runId: string }, scope: Scope): string {
+  const { isTimer, runId } = scope.task as Task;
+  const call = isTimer ? `--key ${quoteKey(scope)} --timer NAME` : `--run ${runId}`;
   if ('runId' in target) return `\`limpet step forget --call ${target.runId} ${call}\``;
   const { name, count } = target;
   const outer = outerStepsOf(name).map((step) => ` --in ${quoteForShell(step)}`);
   return `\`limpet step forget ${quoteForShell(ownNameOf(name))}${outer.join('')} ${call}${count > 1 ? ` --count ${count}` : ''}\``;
+}
+
+/** timerHint says where to find the name of the call's timer, which a worker doesn't know. It is empty for other calls. */
+export function timerHint(scope: Scope): string {
+  return (scope.task as Task).isTimer ? `\`limpet key get ${quoteKey(scope)}\` shows the timer's name` : '';
+}
+
+function quoteKey({ definition, key }: Scope): string {
+  return quoteForShell(`${definition.name}/${key}`);
 }
 
 /** quoteForShell keeps a shell from expanding a name or a key, which can come from a user. */

@@ -98,18 +98,6 @@ function checkStepOptions(name: string, options: StepOptions): void {
   );
 }
 
-/**
- * forgetErrors lets the next attempt run failed steps again, as if they had the option `independent`. Adapters use it for
- * the errors that have ended an agent's run. It never rejects.
- */
-export async function forgetErrors(place: Scope | StepScope, names: Iterable<string>): Promise<void> {
-  const steps = Steps.of(scopeOf(place));
-  await steps.forgetErrors(
-    steps.frameAt(place),
-    [...names].map((name) => storedNameAt(place, name)),
-  );
-}
-
 /** hasCancelledStep reports whether a step has thrown the attempt's cancellation. Then the method's result doesn't count. */
 export function hasCancelledStep(task: Task): boolean {
   return tasksWithCancelledSteps.has(task);

@@ -252,14 +252,6 @@ export class Steps {
     this.#pending.addFailedCall(this.frameAt(receiver ?? this.scope), runId, description);
   }
 
-  /** forgetErrors is described at the function of this name. `names` are stored names. */
-  async forgetErrors(frame: StepFrame, names: readonly string[]): Promise<void> {
-    const positions = names.flatMap((name) => frame.positionOf(name) ?? []);
-    if (positions.some(({ keptErrors }) => keptErrors.length > 0)) frame.outer?.noteInnerError();
-    for (const position of positions) this.#answers.noteResult(position);
-    await Promise.all(positions.map((position) => this.#pending.forget(position)));
-  }
-
   /** waitForRunning must follow a failure or a cancellation of the method. See `StepFrame.waitForRunning`. */
   async waitForRunning(): Promise<void> {
     await this.#methodFrame.waitForRunning();

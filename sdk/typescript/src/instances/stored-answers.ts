@@ -1,10 +1,13 @@
+import { showStep } from '../base/step-name.js';
+import { repeatsEffect } from '../errors.js';
 import type { Scope, Task } from '../scope.js';
 import type { StepName } from '../wire/generated.js';
 import { keyOf } from './earlier-steps.js';
-import { commandToForget, titleOfStep } from './step-values.js';
+import { bareCommandToForget, timerHint } from './step-values.js';
 
 const maxNamed = 3;
-const noteStart = '\nNote: this attempt has got stored answers instead of new ones: ';
+const noteStart = '\nNote: this attempt has got ';
+const noLaterStep = 'no later step, such as a fallback or an undo, depends on its';
 
 /** StoredAnswers remembers the stored errors and the earlier calls that an attempt has got, to explain why a retry can't help. */
 export class StoredAnswers {
@@ -30,25 +33,37 @@ export class StoredAnswers {
   /** describe returns the note for a failed attempt, or an empty text. It names the latest answers, and begins a new line. */
   describe(): string {
     const [steps, calls] = [[...this.#errors.values()], [...this.#calls]];
-    const named = [
-      ...steps.slice(-maxNamed).map(({ name }) => `the error of ${titleOfStep(name)}`),
-      ...calls.slice(-maxNamed).map(([runId, title]) => `the outcome of the call ${title} (run ${runId})`),
-    ];
-    if (named.length === 0) return '';
-    const more = steps.length + calls.length - named.length;
     const [step, call] = [steps.at(-1), calls.at(-1)];
-    const cures = [
-      step && `${commandToForget(step, this.scope)} lets the step run again`,
-      steps.some(({ isAtMostOnce }) => !isAtMostOnce) &&
-        "If later steps don't depend on a step's error, give it { independent: true }",
-      call && `${commandToForget({ runId: call[0] }, this.scope)} lets the call start again`,
-      call && 'To let each retry repeat a failed call, make it in a step with { independent: true }',
+    if (!step && !call) return '';
+    const { isTimer } = this.scope.task as Task;
+    const answers = [
+      step &&
+        `the stored error of the step ${list(steps.map(({ name }) => showStep(name)))}, whose function didn't run again`,
       call &&
-        (this.scope.task as Task).isTimer &&
-        'To poll in a timer, call a shared method, or set the timer again and return',
+        `the earlier outcome of the call ${list(calls.map(([runId, title]) => `${title} (run ${runId})`))}, which wasn't made again`,
     ];
-    return `${noteStart}${named.join(', ')}${more > 0 ? ` and ${more} more` : ''}. ${cures.filter(Boolean).join('. ')}`;
+    const option = steps.every(({ isAtMostOnce }) => isAtMostOnce) ? '' : '{ independent: true } or ';
+    // The safe ways come first, because the others can repeat a payment.
+    const sentences = [
+      answers.filter(Boolean).join(', and '),
+      'If the failure has another cause, a retry is enough',
+      isTimer && 'To start from the top, set the timer again and return',
+      isTimer && call && 'To poll, call a shared method',
+      steps.some(({ isAtMostOnce }) => isAtMostOnce) && `An at-most-once step ${repeatsEffect}`,
+      step &&
+        `Use ${option}${bareCommandToForget(step, this.scope)} only if the step has had no effect and ${noLaterStep} error`,
+      call && `The call ${repeatsEffect}`,
+      call &&
+        `Use ${bareCommandToForget({ runId: call[0] }, this.scope)}, or a step with { independent: true } around a call ` +
+          `that fails, only if it has had no effect and ${noLaterStep} outcome`,
+      timerHint(this.scope),
+    ];
+    return `${noteStart}${sentences.filter(Boolean).join('. ')}.`;
   }
+}
+
+function list(names: readonly string[]): string {
+  return names.slice(-maxNamed).join(', ') + (names.length > maxNamed ? ` and ${names.length - maxNamed} more` : '');
 }
 
 /** withNote appends a note to a reason, in place of the notes of the calls whose failures the reason quotes. */
