@@ -29,6 +29,8 @@ needs_fake, needs_nodes = pytest.mark.needs_fake, pytest.mark.needs_nodes
 with_cancellation = pytest.mark.languages("python", "go")
 
 DONE = add("done")
+NO_LATER_STEP = "no later step, such as a fallback or an undo, depends on its"
+REPEATS_EFFECT = "may have taken effect, and forgetting it repeats the effect"
 
 
 @pytest.fixture
@@ -218,6 +220,16 @@ def test_failure_after_a_stored_error_names_the_step_and_the_cures(bed, one_call
     run = one_caller.ask("start", key.request("retried", *steps))
     reason = one_caller.failure("result", run=run).reason
     assert all(text in reason.lower() for text in ("no stock", "reserve", "independent", "limpet step forget", run))
+    assert "didn't run again. If the failure has another cause, a retry is enough. Use " in reason
+    assert f"{run}` only if the step has had no effect and {NO_LATER_STEP} error." in reason
+    assert "taken effect" not in reason and "timer" not in reason
+
+
+def test_note_warns_that_forgetting_an_at_most_once_step_repeats_its_effect(one_caller, key):
+    steps = caught(once("card", step("fail", "declined"))), drawn("wallet"), step("fail", "no stock")
+    reason = one_caller.failure("result", run=one_caller.ask("start", key.request("retried", *steps))).reason
+    assert f"a retry is enough. An at-most-once step {REPEATS_EFFECT}. Use `limpet step forget" in reason
+    assert "independent" not in reason.lower()
 
 
 def test_note_about_a_stored_error_leaves_the_message_of_an_app_error_alone(bed, one_caller, key):

@@ -140,7 +140,11 @@ def test_handle_of_a_failed_step_takes_no_step_but_lets_the_call_go_on(one_calle
 def test_renamed_step_with_at_most_once_is_refused(refusal, key):
     key.set_steps("first", once("old-name", draw("pay")), FAIL)
     reason = refusal(step("include", "first"), drawn("plain"), caught(once("new-name", draw("pay"))))
-    assert all(text in reason for text in ("old-name", "new-name", "limpet step forget"))
+    assert all(text in reason for text in ("old-name", "new-name", "` only if it has had no effect"))
+    assert (
+        "deploy code that uses the old name or the old argument. The earlier work may have taken effect, "
+        "and forgetting it repeats the effect, so use `limpet step forget"
+    ) in reason
     assert effects(key) == ["pay", "plain"]
 
 
