@@ -197,7 +197,7 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 		}
 		if i := slices.IndexFunc(res.GetSteps(), failsInLaterAttempts); i >= 0 {
 			c.warn(fmt.Sprintf("the function of the step %q doesn't run again, so a retry gets the same error from it; "+
-				"`limpet step forget` lets it run again, and a new call runs all steps again, also the finished ones", res.GetSteps()[i].GetText()))
+				"if it has had no effect and no fallback has run, `limpet step forget` lets it run again; a new call runs all steps again, also the finished ones", res.GetSteps()[i].GetText()))
 		}
 		goal := "continue at the failed task"
 		if run.GetCall() != nil {

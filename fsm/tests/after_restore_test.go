@@ -58,6 +58,14 @@ func TestRestoredStateBehavesLikeLiveState(t *testing.T) {
 			played++
 		})
 	}
+	t.Run("held calls", func(t *testing.T) { // no log leads to this state, because the restore of a backup is no command
+		p := newStoredPlayer(t, twoHeldCalls)
+		recordFilledTables(p.m.View(), filled)
+		saved, live := len(p.entries), fsm.Fork(p.m.View())
+		restored := []*restoredMachine{{name: "restored once", m: restoreFromSnapshot(t, p.m)}}
+		p.playLines("sleep 1h", "release-held held", "interrupt-held also-held", "sleep 1h")
+		applyAndCompareRestored(t, live, restored, p.entries[saved:], 1)
+	})
 	if played < len(stateFeatures()) {
 		return
 	}

@@ -19,7 +19,7 @@ var rememberedCommandKinds = strings.Fields(`put_settings record_act put_workflo
 	cancel_tasks replay_tasks push_events refresh_timeout put_logs release_pin move_pin revoke_token keep_token put_tenant delete_tenant
 	put_schedules set_schedules delete_schedules put_filter delete_filter put_webhook delete_webhook put_rate_limit delete_rate_limit pause_rate_limit
 	resume_rate_limit release_key pause_workflow add_wait add_children add_memo branch_task release_sticky_key reset_topic delete_topic
-	import_stored_keys delete_stored_keys forget_step forget_disk`)
+	import_stored_keys delete_stored_keys forget_step settle_held_calls forget_disk`)
 
 func TestRememberedCommands(t *testing.T) {
 	kinds := (&limpetv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("kind").Fields()

@@ -18,6 +18,7 @@ import (
 func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	t.Helper()
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(twoHeldCalls)
 	p.playLines(
 		"workflow hard HARD a", "workflow soft SOFT x", "workflow free NONE p", "workflow other NONE q", "workflow idle SOFT i", "workflow idle SOFT i j",
 		"workflow waits NONE e:wait=event/go f:onfailure", "on-lost hard fail",

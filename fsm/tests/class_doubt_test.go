@@ -34,6 +34,17 @@ func playRestores(t *testing.T, given string, all []scenario) {
 
 const afterRestore = "\nrestore-backup\nattach one\n"
 
+// twoHeldCalls must come first in a scenario, because its restore affects all workers and runs.
+const twoHeldCalls = `
+	workflow h.a NONE a:key=input.key;space=h;turns;stored
+	worker doubter 2 h.a class.h=0
+	trigger held h.a sticky=h/1
+	trigger also-held h.a sticky=h/2
+	restore-backup
+	attach doubter
+	step held.a pay started
+	step also-held.a pay started`
+
 func TestCallInDoubtIsHeldAtAStepThatRunsAtMostOnce(t *testing.T) {
 	const pays, isHeld, isFree = "step r.a pay started\n", "? held => r:pay\n", "? held => none\n"
 	playRestores(t, classWithOptions+"trigger r c.a sticky=c/1\nstep r.a early started"+afterRestore, []scenario{

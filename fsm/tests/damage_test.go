@@ -323,6 +323,7 @@ func damages() []damage {
 		{"freeWorkers", "free workers"},
 		{"finishedRuns", "finished runs"},
 		{"childRuns", "runs with a parent"},
+		{"tasksInDoubt", "held calls"},
 		{"idleVersions", "idle versions"},
 		{"eventTriggers", "event triggers"},
 		{"sharedLimits", "shared limits"},

@@ -18,6 +18,7 @@ import (
 func newPlayerForLists(t *testing.T) *scenarioPlayer {
 	t.Helper()
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(twoHeldCalls)
 	p.playLines(
 		"workflow w HARD a b<a", "workflow waits NONE e:wait=event/one f:wait=event/two", "worker one 2 w",
 		"trigger r w", "trigger s w", "trigger t w", "trigger e waits", "trigger f waits", "start r.a", "start s.a",
@@ -55,6 +56,7 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 		publish("chat", "1", "1", "2"),
 		importKeys(true, p.importedKey("c/z", "n=1"), p.importedKey("c/x", "n=2"), p.importedKey("c/zz", "n=3")),
 		deleteKeys("c", "x", "x", "y"),
+		settleHeldCalls(true, p.id("held"), p.id("held"), p.id("also-held")),
 		confirmRemovedFolders("a", "x", "x", "y"),
 		parkKeys("c/x", "c/x", "c/y"),
 		p.loadKeys("d/x", "d/x", "d/y"),
