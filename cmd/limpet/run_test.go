@@ -48,7 +48,7 @@ func TestACallShowsItsLastSteps(t *testing.T) {
 	}
 	got := strings.Join(strings.Fields(out.String()), " ")
 	for _, want := range []string{
-		"plan DONE an earlier try of the timer 00:00:01.500 250ms 7", "pay INTERRUPTED attempt 1 00:00:02.000 - ",
+		"plan DONE an earlier run 00:00:01.500 250ms 7", "pay INTERRUPTED attempt 1 00:00:02.000 - ",
 		"FAILED this attempt 00:00:03.000 2s full", "the 3 earlier step(s)",
 	} {
 		if !strings.Contains(got, want) {

@@ -31,6 +31,7 @@ var allowedIntrospection = map[string]string{
 	"sdk/python/limpet/_base/_stack.py": "TracebackException",
 	"sdk/typescript/src/base/stack.ts":  ".stack",
 	"sdk/typescript/src/ai/tools.mts":   ".stack",
+	"sdk/typescript/src/ai/model.mts":   ".stack",
 	"sdk/typescript/src/ai/chat.mts":    ".stack",
 	"client/task_execute.go":            "debug.Stack",
 	"client/class_hooks.go":             "debug.Stack",

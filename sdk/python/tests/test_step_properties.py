@@ -496,7 +496,7 @@ def check(world: World, failure: str, *, may_fail: bool) -> None:
         ),
         "work with at_most_once has begun twice": any(count > 1 for count in world.once_starts.values()),
         "the call has failed without a good reason": failure
-        and not (may_fail and re.search("step_refused|is used again|must not begin|Note from Limpet", failure)),
+        and not (may_fail and re.search("step_refused|is used again|can't begin|Note from Limpet", failure)),
         "a call was made twice": any(len(runs) > len(world.callers[text]) for text, runs in world.runs.items()),
         "a call has got the answer of another call": len(answers) > len(set(answers)),
         "a step has two IDs, or two steps have one": not len(set(step_ids)) == len(step_ids) == len(world.step_ids),

@@ -3,7 +3,7 @@
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pydantic_ai import (
     AgentRunResult,
@@ -49,9 +49,7 @@ from limpet.pydantic_ai._turn import (
     interrupt,
     measure,
 )
-
-if TYPE_CHECKING:
-    from limpet.pydantic_ai._history import History
+from limpet.pydantic_ai._turn_list import TurnList
 
 Prompt = str | Sequence[UserContent] | None
 
@@ -64,7 +62,7 @@ _MAX_ERROR_CHARACTERS = 2000
 class TurnRun:
     def __init__(
         self,
-        history: "History",
+        history: TurnList,
         agent: AbstractAgent[Any, Any],
         prompt: Prompt,
         options: dict[str, Any],
@@ -85,7 +83,7 @@ class TurnRun:
 
     @classmethod
     async def prepare(
-        cls, history: "History", agent: AbstractAgent[Any, Any], prompt: Prompt, options: dict[str, Any]
+        cls, history: TurnList, agent: AbstractAgent[Any, Any], prompt: Prompt, options: dict[str, Any]
     ) -> "TurnRun":
         state_in_method(history._bound_instance(), f"run an agent with the history {history._name!r}")
         if not isinstance(agent, AbstractAgent):
