@@ -176,7 +176,7 @@ func (s *methodSteps) addTimerHint(command string) string {
 	return command
 }
 
-// timerHint says where to find the name of the call's timer, which a worker doesn't know.
+// timerHint returns the command that shows the timer's name, because an assignment doesn't contain that name.
 func (s *methodSteps) timerHint() string {
 	return "`limpet key get " + s.quoteKey() + "` shows the timer's name"
 }

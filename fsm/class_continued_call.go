@@ -16,7 +16,7 @@ import (
 //
 //  1. The caller's attempt fails, or it retries a step. releaseIfFailed leaves only the marked child key of the failed call.
 //  2. A trigger meets the marked key. If the failed run has left the state, planContinuation makes the node fetch its record.
-//  3. continueCall gives the new run the steps and the calls.
+//  3. continueCall copies its steps and calls to the new run.
 //
 // There are three exceptions:
 //
@@ -37,8 +37,8 @@ func isFailureKept(s state.View, t state.TaskRunID, child state.RunID) bool {
 	return ok && x.ErrorKind == state.StepCallFailed
 }
 
-// MethodOfChild returns the latest version of a child's workflow, or nil unless that is a method.
-func MethodOfChild(v state.View, child *state.ChildKey) *state.Version {
+// methodOfChild returns the latest version of a child's workflow, or nil unless that is a method.
+func methodOfChild(v state.View, child *state.ChildKey) *state.Version {
 	workflow, _ := child.Split()
 	if flow, exists := v.WorkflowByID(workflow); exists && v.MustVersion(flow.Latest).IsMethod() {
 		return v.MustVersion(flow.Latest)
@@ -87,18 +87,15 @@ func (m *Machine) releaseIfFailed(child *state.ChildKey) {
 		return
 	}
 	s.ForgetChildKey(child.Key, child.Run)
-	if MethodOfChild(s.View, child) != nil && !child.IsOfHook() {
+	if methodOfChild(s.View, child) != nil && !child.IsOfHook() {
 		s.MarkChildKey(child.Key, child.Run, mark.HasBegun())
 	}
 }
 
 // mayRetryWithParent reports whether an operator's retry of t may retry a child at once. It must not if t has gone on after the
 // child's failure. And if the latest attempt of t hasn't asked for the child, the next one may not wait for it either.
-func mayRetryWithParent(own state.View, a *state.Archived, child *state.ChildKey) bool {
-	if !continuesCalls(own, a.Tasks[0]) {
-		return true
-	}
-	return !child.IsMarked() && !isFailureKept(own, a.Tasks[0].ID, child.Run)
+func mayRetryWithParent(own state.View, t *state.TaskRun, child *state.ChildKey) bool {
+	return !continuesCalls(own, t) || !child.IsMarked() && !isFailureKept(own, t.ID, child.Run)
 }
 
 // continuedCall is the failed call whose marked child key a trigger has met.
@@ -138,7 +135,7 @@ func (m *Machine) planContinuation(c *limpetv1.TriggerRuns, p *runPlan) *Refusal
 		p.existingRun = failed.Run
 	case x.isReplaced && a != nil && hasWorkThatRunsOnce(a): // a deploy has added at_most_once since the failure
 		p.existingRun = failed.Run
-	case x.isReplaced && a != nil:
+	case x.isReplaced && a != nil: // a new call needs nothing from the record
 	case !isWhole && (failed.HasBegun() || a != nil && a.HasStepsOrCalls()):
 		p.existingRun = failed.Run
 	case isWhole && s.PayloadBytes()+a.Size() > s.MaxPayloadBytes():
@@ -164,8 +161,8 @@ func (m *Machine) findFailedCallAgain(p *runPlan) {
 	m.st.RestoreChildKey(p.childKey, x.run)
 }
 
-// describe gives the new run r the identity of the failed call. x can be nil.
-func (x *continuedCall) describe(r *state.Run) {
+// copyIdentityTo copies the failed call's ID and its flag HasSpentChild to the new run r. It does nothing if x is nil.
+func (x *continuedCall) copyIdentityTo(r *state.Run) {
 	if x == nil || x.isReplaced {
 		return
 	}
@@ -178,7 +175,7 @@ func (x *continuedCall) describe(r *state.Run) {
 	}
 }
 
-// continueCall gives the new run r the steps and the calls of the failed call. x can be nil.
+// continueCall copies the steps and the calls of the failed call to the new run r. It does nothing if x is nil.
 func (m *Machine) continueCall(x *continuedCall, r *state.Run) {
 	s := m.st
 	if x == nil || x.isReplaced || x.record == nil {
@@ -198,7 +195,8 @@ func (m *Machine) continueCall(x *continuedCall, r *state.Run) {
 	}
 }
 
-// callsForNextRun describes the child runs of a call that has ended, each of them once, except for those of hooks.
+// callsForNextRun returns one entry for each child run of a call that has ended, although a failed run can have two child keys.
+// It omits the runs that hooks have started.
 func callsForNextRun(s state.View, children []*state.ChildKey) (calls []state.TimerCall) {
 	positions := map[string]int{} // never iterated, because the order of a map is random
 	for _, child := range children {
@@ -220,12 +218,12 @@ func callsForNextRun(s state.View, children []*state.ChildKey) (calls []state.Ti
 	return calls
 }
 
-// markUnknownCalls changes the calls from a record that have left the state too, because they can have failed since the record was
-// written. A trigger then reads their own records. A method that runs at most once is always found.
+// markUnknownCalls treats each call that has left the state as failed, because it can have failed after its caller's record was
+// written. A trigger then reads the call's own record, and returns the call if it has completed. A method that runs at most once is always found.
 func markUnknownCalls(s state.View, calls []state.TimerCall) {
 	for i := range calls {
 		call := &calls[i]
-		method := MethodOfChild(s, &state.ChildKey{Key: call.Key})
+		method := methodOfChild(s, &state.ChildKey{Key: call.Key})
 		if _, isInState := s.Run(call.Run); !isInState && !call.IsReplaceable && method != nil && !IsAtMostOnceMethod(method) {
 			call.IsReplaceable, call.HasBegun = true, true
 		}

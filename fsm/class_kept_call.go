@@ -212,7 +212,7 @@ func (m *Machine) passCallsToTry(calls []state.TimerCall, try *state.TaskRun) {
 		switch {
 		case !call.IsReplaceable || isFailureKept(m.st.View, try.ID, call.Run):
 			m.st.RestoreChildKey(child.Key, call.Run)
-		case m.st.Has(feature.ContinuedCalls) && MethodOfChild(m.st.View, &child) != nil:
+		case m.st.Has(feature.ContinuedCalls) && methodOfChild(m.st.View, &child) != nil:
 			m.st.MarkChildKey(child.Key, call.Run, call.HasBegun)
 		default:
 			continue

@@ -333,7 +333,7 @@ func (m *Machine) passStepsToTry(id state.KeyID, run state.RunID) {
 	m.setKeyTimer(id, i, t)
 }
 
-// takeOver gives the new call t the steps and the calls of the run that it continues.
+// takeOver stores the steps and the calls of an earlier run or try with the new call t.
 func (m *Machine) takeOver(t *state.TaskRun, steps []state.DurableStep, calls []state.TimerCall) {
 	for _, x := range steps {
 		x.Task = t.ID

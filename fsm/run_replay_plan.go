@@ -234,7 +234,7 @@ func (p *ReplayPlan) countTasksAndFindChildren(own state.View, continuesChildren
 	for _, child := range a.Children {
 		_, given := child.Split()
 		step := stepOfChildKey(given)
-		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] && (step == "" || !isStored[step]) && mayRetryWithParent(own, a, child) {
+		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] && (step == "" || !isStored[step]) && mayRetryWithParent(own, a.Tasks[0], child) {
 			p.Children = append(p.Children, PlannedChild{Run: child.Run, IsContinued: true, key: child.Unmarked()})
 		}
 	}

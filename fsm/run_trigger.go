@@ -35,7 +35,7 @@ type runPlan struct {
 	position        state.Seq      // a free position before a waiting run, or 0 for the end; see positionOfRun
 	continued       *continuedCall // the failed call that the trigger names, or nil
 	doubt           time.Duration  // of a timer's try
-	hasNewID        bool           // likewise
+	hasNewID        bool           // of a timer's try; see [state.Run.HasNewID]
 }
 
 func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
@@ -269,7 +269,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		r.Doubt = cmp.Or(p.doubt, doubtOfParent(s.View, tenant, spec))
 		r.HasNewID = p.hasNewID || p.doubt == 0 && r.Doubt > 0
 	}
-	p.continued.describe(r)
+	p.continued.copyIdentityTo(r)
 	if p.event != nil {
 		r.EventID, r.EventKey = p.event.ID, p.event.Key
 	}

@@ -67,6 +67,10 @@ func TestRetryContinuesAFailedCall(t *testing.T) {
 			"step kid.a pay started\nfail kid.a\nworkflow c.a NONE a:key=input.key;turns;stored;reassignments=0" + retry + findsKid,
 		},
 		{"an operator can't retry it after a fallback", pays + "step order.b kid failed\nretry kid\n? refusal => CONFLICT...CALL_FAILURE_KEPT"},
+		{
+			"a ticket can't cancel it if a call below it has paid",
+			wallet + "step wallet.a pay started\ncommit wallet.a n=1\nfail kid.a\narchive" + retry + "\nticket-cancel again\n? refusal => CONFLICT...CALL_BEGUN_AT_MOST_ONCE",
+		},
 		{"with its fallback", wallet + "fail wallet.a\nstep kid.a wallet failed\nfail kid.a" + retry + findsWallet},
 		{"with a late result", "fail kid.a" + retry + "\nstep kid.a pay 1 0 one" + hasReceipt},
 		{"with its ID, if it has no steps and its record is gone", "fail kid.a\narchive\nlose-history" + retry + continuesKid},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 	"testing"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -82,6 +83,19 @@ func TestOnlyCallsFromTheBackupKeepTheirIDs(t *testing.T) {
 		if r := p.m.Peek().MustRun(p.task(name + ".a").Run); r.HasNewID != want || r.Doubt == 0 {
 			t.Errorf("%s has the doubt %v and a new ID: %t, want %t", name, r.Doubt, r.HasNewID, want)
 		}
+	}
+}
+
+func TestDoubtOfATimerBeginsWithTheBackup(t *testing.T) {
+	p := newStoredPlayer(t, classWithOptions+"trigger r c.a sticky=c/1\ncommit r.a timer:t=a/1h\nskip 3h")
+	now := int64(p.now) + 1
+	p.checkStep(func() fsm.Outcome {
+		p.m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "next", Era: p.m.Peek().Era() + 1, Wall: now, SavedWall: now - int64(time.Minute)})
+		return fsm.Outcome{}
+	})
+	p.playLines("attach one", "name-timer c/1 t try")
+	if got := p.m.Peek().MustRun(p.task("try.a").Run).Doubt; got != time.Minute {
+		t.Errorf("a timer that was overdue in the backup has the doubt %v, want the minute since the backup", got)
 	}
 }
 
