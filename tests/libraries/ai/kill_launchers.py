@@ -20,6 +20,8 @@ class PythonWorkers:
     ways = ("event_stream_handler", "run", "run_stream", "run_stream_events", "iter", "History.run", "Chat.chat")
 
     def __init__(self, directory: Path) -> None:
+        # The fork server doesn't get this program's `sys.path`, and silently skips the modules that it can't find.
+        os.environ["PYTHONPATH"] += f"{os.pathsep}{HERE}"
         self.context = multiprocessing.get_context("forkserver")
         libraries = ["aiohttp", "hatchet_sdk", "limpet.pydantic_ai", "provider_models", "openai.resources"]
         self.context.set_forkserver_preload(["__main__", *libraries])
