@@ -13,7 +13,7 @@ import (
 
 // The cluster that a backup comes from has gone on, and may have paid. So after a restore, these are in doubt:
 //
-//   - the runs that are unfinished in the backup, and the timers that were due before the restore,
+//   - the runs that are unfinished in the backup, and its timers and ticks of schedules that were due before the restore,
 //   - the runs that a run in doubt starts,
 //   - the timers that it sets, if the original could have fired them before the restore.
 //
@@ -48,7 +48,19 @@ func doubtOfTimer(s state.View, t *state.KeyTimer) time.Duration {
 	if t.Era == s.Era() || t.DueWall > s.RestoredWall() {
 		return t.Doubt
 	}
-	return t.Doubt + max(1, time.Duration(s.RestoredWall()-max(s.SavedWall(), t.DueWall)))
+	return t.Doubt + doubtOfDueDate(s, t.DueWall)
+}
+
+// doubtOfTick returns the doubt of the run that x starts for a tick.
+func doubtOfTick(s state.View, x *state.Schedule, tick int64) time.Duration {
+	if max(x.CreatedWall, tick) >= s.RestoredWall() {
+		return 0
+	}
+	return doubtOfDueDate(s, tick)
+}
+
+func doubtOfDueDate(s state.View, due int64) time.Duration {
+	return max(1, time.Duration(s.RestoredWall()-max(s.SavedWall(), due)))
 }
 
 // passDoubtToTimer completes a timer that the commit of a run sets. The ID is empty for an import.

@@ -288,7 +288,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		in = v.CronInput
 	}
 	p := runPlan{version: v, spec: &limpetv1.RunSpec{RunId: string(id), Workflow: v.Name, Input: in, Metadata: c.GetMetadata(), Priority: x.Priority, Verdict: c.GetVerdict()}}
-	p.spec.NamedWorker = c.GetNamedWorker()
+	p.spec.NamedWorker, p.doubt = c.GetNamedWorker(), doubtOfTick(s.View, x, c.GetTick())
 	if s.Has(feature.ScheduleOnLost) && supportsOnLost(s.View, c.GetOnLost()) {
 		p.spec.OnLost = c.GetOnLost()
 	}

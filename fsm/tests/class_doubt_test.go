@@ -116,3 +116,26 @@ func TestTimersThatWereDueBeforeARestoreAreInDoubt(t *testing.T) {
 		},
 	})
 }
+
+func TestScheduledCallsThatWereDueBeforeARestoreAreInDoubt(t *testing.T) {
+	const restore = "skip 3h" + afterRestore
+	for name, c := range map[string]struct {
+		due                 time.Duration
+		before, after, held string
+	}{
+		"a schedule that was due":               {time.Hour, "", restore, "scheduled:pay"},
+		"not one that is due later":             {4 * time.Hour, "", restore + "sleep 1h", "none"},
+		"not one made later for an old date":    {time.Hour, restore + "sleep 1s", "", "none"},
+		"not one in a cluster without a backup": {time.Hour, "", "sleep 1h", "none"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newStoredPlayer(t, classWithOptions+c.before)
+			p.applyAll(putSchedules(&limpetv1.ScheduleSpec{Id: p.id("once"), Workflow: "c.a", Due: int64(c.due), Input: []byte(`{"key":"1"}`)}))
+			p.playText(c.after)
+			tick := fireSchedule(p.id("once"), int64(c.due), int64(c.due), 0)
+			tick.GetFireSchedule().Verdict = p.stickyKeyVerdict("c.a", "c/1", false)
+			p.names["scheduled"] = p.apply(tick).IDs[1]
+			p.playText("step scheduled.a pay started\n? held => " + c.held)
+		})
+	}
+}
