@@ -80,7 +80,7 @@ type classes struct {
 
 	say                        *limpet.Method[string, int]
 	add, ring, held, hold, pay *limpet.Method[string, int]
-	stall, owe                 *limpet.Method[string, int]
+	stall, owe, order          *limpet.Method[string, int]
 	countRings, clear, whisper *limpet.Method[string, int]
 	write, predict             *limpet.Method[string, int]
 }
@@ -129,6 +129,14 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	c.owe = limpet.NewMethod(carts, "owe", func(_ *cart, ctx limpet.Context, text string) (int, error) {
 		return 0, collect.SetTimer(ctx, "collect", 0, text)
 	})
+	refund := limpet.NewMethod(carts, "refund", func(_ *cart, ctx limpet.Context, _ string) (int, error) {
+		_, cardErr := limpet.Step(ctx, "card", func(context.Context) (int, error) { return 0, errors.New("declined") })
+		_, walletErr := limpet.Step(ctx, "wallet", func(context.Context) (int, error) { return 1, nil })
+		return 0, errors.Join(cardErr, walletErr)
+	})
+	c.order = limpet.NewMethod(carts, "order", func(x *cart, ctx limpet.Context, text string) (int, error) {
+		return refund.Call(ctx, "for "+x.Key, text)
+	}, limpet.WithRetries(1))
 	c.stall = limpet.NewMethod(carts, "stall", func(_ *cart, ctx limpet.Context, _ string) (int, error) {
 		<-ctx.Done()
 		return 0, ctx.Err()
@@ -249,6 +257,14 @@ func (w *work) failTimer(ctx context.Context, n int, text string) error {
 		timers := res.GetStored().GetTimers()
 		return len(timers) == 1 && timers[0].GetFailures() > 0, err
 	})
+}
+
+// continueCall leaves a failed call that has continued another one, with an error that stays.
+func (w *work) continueCall(ctx context.Context, n int, text string) error {
+	if _, err := w.order.Call(ctx, "order-"+strconv.Itoa(n), text); err == nil {
+		return errors.New("the method order has completed")
+	}
+	return nil
 }
 
 // timeOutCalls leaves two spent calls, and a key that seems blocked.

@@ -108,9 +108,13 @@ func checkRareFields(t *testing.T, path string) {
 		t.Fatalf("got the key %+v, want one with a timer", owing)
 	}
 	failed := owing.Timers[0]
-	var hasSteps, hasBatch bool
+	var hasSteps, hasBatch, hasKeptError, isContinued bool
 	for task := range s.TaskRuns() {
 		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 3
+		isContinued = isContinued || s.MustRun(task.Run).ContinuedBy() != ""
+		for x := range s.MethodSteps(task.ID, 0) {
+			hasKeptError = hasKeptError || x.IsKept
+		}
 		for x := range s.StoredChunks(task.ID, 0, 0) {
 			hasBatch = hasBatch || x.Count == 2
 		}
@@ -122,6 +126,8 @@ func checkRareFields(t *testing.T, path string) {
 	for field, isSet := range map[string]bool{
 		"DurableLog.IsOfMethod":         hasSteps,
 		"DurableStep.ErrorKind":         len(failed.Steps) == 1 && failed.Steps[0].ErrorKind == state.StepUnstorable && failed.Steps[0].Turn == 1,
+		"DurableStep.IsKept":            hasKeptError,
+		"Run.Continuation":              isContinued,
 		"Chunk.Count":                   hasBatch,
 		"StoredList.FirstGeneration":    shared.List("log") != nil && shared.List("log").FirstGeneration != "",
 		"StoredKey.Folder":              s.FolderOf(kept) != nil && tenant.FolderHome != "",

@@ -152,7 +152,7 @@ func (w *work) doRound(ctx context.Context, n int) error {
 	}
 	for _, do := range []func(ctx context.Context, n int, text string) error{
 		w.runWorkflows, w.leaveRunsUnfinished, w.useInboxes, w.publishMessages, w.callChats, w.callCarts, w.failTimer, w.importAndDeleteCarts, w.callWithTicket,
-		w.timeOutCalls, w.writeFiles, w.loadModels, w.parkCart,
+		w.continueCall, w.timeOutCalls, w.writeFiles, w.loadModels, w.parkCart,
 	} {
 		if err := do(ctx, n, text); err != nil {
 			return fmt.Errorf("round %d: %w", n, err)
