@@ -435,6 +435,9 @@ func (c *client) showCall(res *limpetv1.GetRunResponse) {
 	if call.GetUser() != "" {
 		c.printLine("started by the user %q", call.GetUser())
 	}
+	if call.GetContinuedBy() != "" {
+		c.printLine("continued by the call %s", call.GetContinuedBy())
+	}
 	if times := describeCallTimes(call); times != "" {
 		c.printLine("times: %s", times)
 	}

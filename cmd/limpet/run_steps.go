@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -132,7 +133,7 @@ func stepAttempt(x *limpetv1.StepInfo) string {
 
 // stepDuration returns how long a step has taken, or has been open.
 func stepDuration(x *limpetv1.StepInfo) string {
-	if x.GetStatus() == "INTERRUPTED" {
+	if slices.Contains([]string{"INTERRUPTED", "CANCELLED", "CALL_FAILED"}, x.GetStatus()) {
 		return "-"
 	}
 	millis := cmp.Or(x.GetEndedMs(), time.Now().UnixMilli()) - x.GetStartedMs()

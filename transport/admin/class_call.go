@@ -121,6 +121,7 @@ func callInfo(v state.View, r *state.Run) *limpetv1.CallInfo {
 		return nil
 	}
 	out := &limpetv1.CallInfo{Method: c.Method, Timer: r.Sticky.Timer, User: r.Sticky.User, WaitUs: c.Wait.Microseconds()}
+	out.ContinuedBy = string(r.ContinuedBy())
 	if r.FreesKey() {
 		out.FreeReason = classstats.FreeReason(r)
 	}

@@ -36,27 +36,45 @@ func (c *stepCall) fail(task *compat.AssignedAction) {
 	}))
 }
 
+// retryAfterFailedCall returns a call in its second attempt, and the call of bob that has paid and failed in the first one.
+func retryAfterFailedCall(t *testing.T) (*stepCall, *compat.AssignedAction) {
+	t.Helper()
+	c := &stepCall{servedClass: newServedClass(t)}
+	c.member, c.worker = limpetv1.NewMemberClient(c.client.Conn), c.addWorker("a", 0, 5, &limpetv1.WorkerClass{})
+	method, _ := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
+		Name: "chat.say", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "say", Action: "chat.say:say", Retries: 1, Timeout: "24h"}},
+		Concurrency: &compatv1.Concurrency{
+			Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.key", MaxRuns: new(int32(1)),
+			LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN),
+		},
+	})
+	must(t)(c.member.PutClassWorkflow(t.Context(), &limpetv1.PutClassWorkflowRequest{Workflow: method, Options: &limpetv1.ClassOptions{}}))
+	c.say("ann")
+	c.task = c.worker.Next(t)
+	first := c.callBob()
+	c.put(first, doneStep("pay", 1, `"receipt"`))
+	c.fail(first)
+	c.fail(c.worker.Next(t))
+	c.fail(c.task)
+	c.task = c.worker.Next(t)
+	c.put(c.task, doneStep("plan", 1, "1")) // reports its start
+	return c, first
+}
+
+func TestContinuedCallNamesTheCallThatContinuesIt(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c, first := retryAfterFailedCall(t)
+		next := c.callBob()
+		res, err := c.admin.GetRun(c.ctx, &limpetv1.GetRunRequest{Id: first.GetWorkflowRunId()})
+		if run := res.GetRun(); err != nil || run.GetCall().GetContinuedBy() != next.GetWorkflowRunId() || !run.GetRefusesRetry() {
+			t.Errorf("got %v and %v, want a run that refuses a retry, because %s continues it", run, err, next.GetWorkflowRunId())
+		}
+	})
+}
+
 func TestNodeBringsAFailedCallFromTheHistoryToContinueIt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		c := &stepCall{servedClass: newServedClass(t)}
-		c.member, c.worker = limpetv1.NewMemberClient(c.client.Conn), c.addWorker("a", 0, 5, &limpetv1.WorkerClass{})
-		method, _ := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
-			Name: "chat.say", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "say", Action: "chat.say:say", Retries: 1, Timeout: "24h"}},
-			Concurrency: &compatv1.Concurrency{
-				Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.key", MaxRuns: new(int32(1)),
-				LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN),
-			},
-		})
-		must(t)(c.member.PutClassWorkflow(t.Context(), &limpetv1.PutClassWorkflowRequest{Workflow: method, Options: &limpetv1.ClassOptions{}}))
-		c.say("ann")
-		c.task = c.worker.Next(t)
-		first := c.callBob()
-		c.put(first, doneStep("pay", 1, `"receipt"`))
-		c.fail(first)
-		c.fail(c.worker.Next(t))
-		c.fail(c.task)
-		c.task = c.worker.Next(t)
-		c.put(c.task, doneStep("plan", 1, "1")) // reports its start
+		c, first := retryAfterFailedCall(t)
 		for c.cluster.View().CountFinished() > 0 {
 			c.cluster.Advance(time.Minute)
 		}

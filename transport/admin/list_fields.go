@@ -67,7 +67,7 @@ func runInfo(v state.View, r *state.Run) *limpetv1.RunInfo {
 	}
 	if r.Sticky != nil {
 		out.StickyKey, out.FreesKey = r.Sticky.ID.Name(), !r.UsesKey()
-		out.RefusesRetry = r.Unrecorded || r.IsTimerCall()
+		out.RefusesRetry = r.Unrecorded || r.IsTimerCall() || r.ContinuedBy() != ""
 		out.Call = callInfo(v, r)
 	}
 	if p, ok := v.Pin(r.ID); ok {

@@ -4004,7 +4004,7 @@ type RunInfo struct {
 	Completed int32 `protobuf:"varint,21,opt,name=completed,proto3" json:"completed,omitempty"`
 	// Time at which a replay or retry last started the finished run again; 0 if none has.
 	ReplayedMs int64 `protobuf:"varint,22,opt,name=replayed_ms,json=replayedMs,proto3" json:"replayed_ms,omitempty"`
-	// True if the run can't be retried, because it isn't recorded or is the call of a timer.
+	// True if the run can't be retried, because it isn't recorded, is the call of a timer, or was continued by another call.
 	RefusesRetry bool `protobuf:"varint,23,opt,name=refuses_retry,json=refusesRetry,proto3" json:"refuses_retry,omitempty"`
 	// Set if the run is the call of a method, or frees a key of a class.
 	Call *CallInfo `protobuf:"bytes,24,opt,name=call,proto3" json:"call,omitempty"`
@@ -4255,7 +4255,9 @@ type CallInfo struct {
 	// times, for example after a timeout, the whole attempt counts as the method, or as save if the run frees the key.
 	Times *CallTimes `protobuf:"bytes,6,opt,name=times,proto3" json:"times,omitempty"`
 	// Unset unless the request has with_call_summaries, and the run calls a method.
-	Summary       *CallSummary `protobuf:"bytes,7,opt,name=summary,proto3" json:"summary,omitempty"`
+	Summary *CallSummary `protobuf:"bytes,7,opt,name=summary,proto3" json:"summary,omitempty"`
+	// The run that has taken over the steps of this failed call, because its caller has tried again. Usually empty.
+	ContinuedBy   string `protobuf:"bytes,8,opt,name=continued_by,json=continuedBy,proto3" json:"continued_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4337,6 +4339,13 @@ func (x *CallInfo) GetSummary() *CallSummary {
 		return x.Summary
 	}
 	return nil
+}
+
+func (x *CallInfo) GetContinuedBy() string {
+	if x != nil {
+		return x.ContinuedBy
+	}
+	return ""
 }
 
 // CallSummary describes the argument, the attempts and the steps of a call in a few kilobytes. GetRun and ListSteps return all
@@ -13375,7 +13384,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\vwaits_label\x18\x19 \x01(\tR\n" +
 	"waitsLabel\x12!\n" +
 	"\fwaits_behind\x18\x1a \x01(\tR\vwaitsBehind\x12\x18\n" +
-	"\arefusal\x18\x1b \x01(\tR\arefusal\"\xe4\x01\n" +
+	"\arefusal\x18\x1b \x01(\tR\arefusal\"\x87\x02\n" +
 	"\bCallInfo\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x1f\n" +
 	"\vfree_reason\x18\x02 \x01(\tR\n" +
@@ -13384,7 +13393,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12\x17\n" +
 	"\await_us\x18\x05 \x01(\x03R\x06waitUs\x12*\n" +
 	"\x05times\x18\x06 \x01(\v2\x14.limpet.v1.CallTimesR\x05times\x120\n" +
-	"\asummary\x18\a \x01(\v2\x16.limpet.v1.CallSummaryR\asummary\"\xdd\x01\n" +
+	"\asummary\x18\a \x01(\v2\x16.limpet.v1.CallSummaryR\asummary\x12!\n" +
+	"\fcontinued_by\x18\b \x01(\tR\vcontinuedBy\"\xdd\x01\n" +
 	"\vCallSummary\x12\x1a\n" +
 	"\bargument\x18\x01 \x01(\tR\bargument\x12#\n" +
 	"\ris_unrecorded\x18\x02 \x01(\bR\fisUnrecorded\x12\x1a\n" +

@@ -29,10 +29,13 @@ export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
   );
 }
 
+const passedErrors: Record<string, string | undefined> = { RAISED: 'has raised an error', CANCELLED: 'was cancelled', CALL_FAILED: 'has failed' };
+
 function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
   const open = s.status === 'OPEN' || s.status === 'RUNNING';
   const isInterrupted = s.status === 'INTERRUPTED';
   const isOfMethod = s.kind === 'STEP';
+  const passed = passedErrors[s.status];
   const left = num(s.sleepsUntilMs) - now.value;
   return (
     <li class={s.status === 'FAILED' || s.status === 'UNSTORABLE' || isInterrupted || s.isUnused ? 'bad' : ''}>
@@ -40,22 +43,20 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
       <span class="what">
         {s.label && !isOfMethod && <b>{s.label}: </b>}
         {s.childRun ? <a href={href(['runs', s.childRun])}>{s.text}</a> : s.text}
-        {s.label && isOfMethod && <span class="muted">, {s.label}</span>}
+        {s.label && isOfMethod && !passed && <span class="muted">, {s.label}</span>}
         {s.isFromEarlierAttempt && <span class="muted">, from {s.attempt ? `attempt ${s.attempt}` : 'an earlier run'}</span>}
         {isInterrupted && <span class="result">It has begun, but its outcome is unknown. It doesn’t run again.</span>}
         {s.isUnused && <span class="result">Unused: the call has completed without asking for this step, so its effect may have happened twice.</span>}
-        {s.status === 'RAISED' && <span class="muted">, has raised an error, and the method has gone on</span>}
-        {s.status === 'CANCELLED' && <span class="muted">, was cancelled, and the method has gone on</span>}
-        {s.status === 'CALL_FAILED' && <span class="muted">, has failed, and the method has gone on</span>}
+        {passed && <span class="result">It {passed}, and the method has gone on. {s.label && 'Later attempts get this again.'}</span>}
         {s.status === 'UNSTORABLE' && <span class="muted">, has returned a result that can’t be stored</span>}
-        {s.stepId && s.label && s.status !== 'RAISED' && s.status !== 'CANCELLED' && <code class="result">ID {s.stepId}</code>}
+        {s.stepId && s.label && !passed && <code class="result">ID {s.stepId}</code>}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}
         {s.status === 'WITHDRAWN' && <span class="muted">, failed and is taken again</span>}
         {s.error && <pre>{errorText(s.error)}</pre>}
         {s.result && s.kind !== 'WAIT' && <Result text={s.result} />}
         {s.result && s.kind === 'WAIT' && !s.result.includes('"sleep_duration"') && <Result text={s.result} />}
       </span>
-      <time title={`Started ${stamp(num(s.startedMs))}`}>{isInterrupted ? '' : duration((open ? now.value : num(s.endedMs)) - num(s.startedMs))}</time>
+      <time title={`Started ${stamp(num(s.startedMs))}`}>{isInterrupted || s.status === 'CANCELLED' || s.status === 'CALL_FAILED' ? '' : duration((open ? now.value : num(s.endedMs)) - num(s.startedMs))}</time>
       {may('client') && !s.replaced && !isOfMethod
         ? <button type="button" class="ghost" title="Run again from here" aria-label={`Run again from step ${s.number}`} onClick={() => branch(run, s)}><Icon name="retry" size={14} /></button>
         : <span />}

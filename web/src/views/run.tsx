@@ -202,8 +202,9 @@ function Steps({ data }: { data: RunDetails }) {
 function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo }) {
   const [space] = splitKey(run.stickyKey);
   const method = run.call?.method;
+  const continuedBy = run.call?.continuedBy;
   const hasEnded = num(run.finishedMs) > 0;
-  const isUnrecorded = run.refusesRetry && !run.call?.timer;
+  const isUnrecorded = run.refusesRetry && !run.call?.timer && !continuedBy;
   const hasValues = Boolean(method) && method !== loadMethod;
   const [argument, result] = useMemo(() => [member(input, 'input'), member(t.output, 'output')], [input, t.output]);
   return (
@@ -211,7 +212,8 @@ function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo })
       <div class="stack">
         {isUnrecorded && <p class="notice info"><Icon name="info" /><span>The class doesn’t record its calls, so the history keeps no argument, result, error, log or value of a step.</span></p>}
         {method === loadMethod && <p class="notice info"><Icon name="info" /><span>This call only loads the key, for a request at one of its ports. The request itself leaves no run.</span></p>}
-        {t.error && <TextCard title={run.refusal ? 'Reason' : 'Error'} text={errorText(t.error)} class={run.refusal ? '' : 'error'} />}
+        {continuedBy && <p class="notice info"><Icon name="info" /><span>Its caller has tried again, and <a href={href(['runs', continuedBy])}>another call</a> has taken over its steps.</span></p>}
+        {t.error && t.whyCode !== 'HELD_IN_DOUBT' && <TextCard title={run.refusal ? 'Reason' : 'Error'} text={errorText(t.error)} class={run.refusal ? '' : 'error'} />}
         {hasEnded ? <Card title="Time" note={<Took r={run} />} class="all-times"><CallTimes call={run.call} /></Card>
           : run.waitsFor && <Card title="Why the call waits"><Why id={t.id} kind="task" /></Card>}
         {hasValues && (argument || !isUnrecorded) && <TextCard title="Argument" text={argument} />}

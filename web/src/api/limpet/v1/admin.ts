@@ -788,7 +788,7 @@ export interface RunInfo {
   completed: number;
   /** Time at which a replay or retry last started the finished run again; 0 if none has. */
   replayedMs: string;
-  /** True if the run can't be retried, because it isn't recorded or is the call of a timer. */
+  /** True if the run can't be retried, because it isn't recorded, is the call of a timer, or was continued by another call. */
   refusesRetry: boolean;
   /** Set if the run is the call of a method, or frees a key of a class. */
   call?:
@@ -827,7 +827,11 @@ export interface CallInfo {
     | CallTimes
     | undefined;
   /** Unset unless the request has with_call_summaries, and the run calls a method. */
-  summary?: CallSummary | undefined;
+  summary?:
+    | CallSummary
+    | undefined;
+  /** The run that has taken over the steps of this failed call, because its caller has tried again. Usually empty. */
+  continuedBy: string;
 }
 
 /**
