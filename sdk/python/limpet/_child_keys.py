@@ -15,6 +15,7 @@ the calls of the earlier executions. Calls of shared methods only read, so their
 import bisect
 import hashlib
 import re
+import threading
 from collections import defaultdict
 from collections.abc import Iterable
 
@@ -22,6 +23,7 @@ from limpet._call import Request
 from limpet._task import ChildKey, EarlierCalls, Scope, StepScope
 
 _KEY = re.compile(r"((?:[0-9a-f-]{36}-)?)(\d{1,18})-([0-9a-f]{32})")
+_positions_lock = threading.Lock()  # `limpet.blocking` makes its calls in another thread
 
 
 def hash_call(request: Request) -> str:
@@ -33,6 +35,11 @@ def step_id_in(key: str) -> str:
     return match[1].removesuffix("-") if (match := _KEY.fullmatch(key)) else ""
 
 
+def is_of_hook(key: str) -> bool:
+    """Nodes omit these keys, except for those of 0.4.0, which are only a UUID."""
+    return bool(re.fullmatch(r"(hook-)?[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", key))
+
+
 def index_calls(children: Iterable[ChildKey]) -> EarlierCalls:
     """Ignores the keys of hooks and of the published SDK."""
     positions = defaultdict(list)
@@ -42,19 +49,17 @@ def index_calls(children: Iterable[ChildKey]) -> EarlierCalls:
     return {call: sorted(found) for call, found in positions.items()}
 
 
-def claim_key(scope: Scope, index: int, workflow: str, request: Request) -> tuple[str, bool]:
+def claim_key(scope: Scope, position: int, workflow: str, request: Request) -> tuple[str, bool]:
     """Returns the key for a call of a method or step, and whether the key exists already.
 
-    `index` comes from the scope's `next_child_index`.
+    `position` comes from the scope's `next_position`.
     """
     assert scope.task
-    prefix, position = (
-        (f"{scope.step_id}-", index - scope.first_child_index) if isinstance(scope, StepScope) else ("", index)
-    )
+    prefix = f"{scope.step_id}-" if isinstance(scope, StepScope) else ""
     call = _name_call(workflow, digest := hash_call(request))
     if not prefix and (prefix, call) not in scope.task.earlier_calls:  # a method runs only once in an attempt
         return f"{position}-{digest}", False
-    with scope.positions_lock:  # `limpet.blocking` makes its calls in another thread
+    with _positions_lock:
         earlier = scope.task.earlier_calls.setdefault((prefix, call), [])
         used = scope.used_positions.get(call, -1)
         unused = bisect.bisect_right(earlier, used)

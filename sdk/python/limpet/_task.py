@@ -1,19 +1,19 @@
 """The attempt that the user's code belongs to. Workers and `limpet.testing` implement `Task`."""
 
 import asyncio
-import contextlib
 import enum
+import functools
 import itertools
 import os
 import random
-import threading
+import uuid
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol
 
-from limpet._base._step_name import Identity
+from limpet._base._step_name import Identity, inner_prefix, make_step_id, quote_name
 from limpet._base._step_text import StepText
 from limpet._base._times import CallTimes
 from limpet._declare import Class, Method, PortOptions
@@ -22,6 +22,17 @@ from limpet._state._key_state import Commit, KeyState, StateView
 from limpet._state._lists import Lists
 
 MAX_NOTE_BYTES = 64 << 10
+
+_pid = os.getpid()  # each step checks it several times, and `getpid` is a system call
+
+
+def _note_fork() -> None:
+    global _pid
+    _pid = os.getpid()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_note_fork)
 
 
 @dataclass(frozen=True, repr=False)
@@ -300,7 +311,7 @@ class Scope:
     key: str
     task: Task | None  # None while save or close runs outside of a task
     is_hook: bool
-    next_child_index: Callable[[], int]
+    next_position: Callable[[], int]  # counts the calls of other keys; add `first_child_index` for the cluster
     is_shared: bool = False
     view: StateView | None = None  # set in a shared method of a stored class, and in a step that has read the state
     state: KeyState | None = None  # set in the other methods of a stored class, and in their steps
@@ -317,16 +328,20 @@ class Scope:
     error_orders: dict[Identity, int] = field(default_factory=dict)  # of the latest error that it has got from a step
     started_calls: dict[str, ChildCall] = field(default_factory=dict)  # in a method, by the IDs of their runs
     at_most_once_steps: int = 0  # how many this execution has taken or replayed, including inner steps
+    before_commit: Callable[[], Awaitable[object]] | None = None  # is awaited after the method has returned
     unsent_chunks: dict[str, Iterator[Any]] = field(default_factory=dict)  # of the replays that have begun, by name
     used_positions: dict[str, int] = field(default_factory=dict)  # see `_child_keys`
-    positions_lock: threading.Lock = field(default_factory=threading.Lock)
     sdk_action: str = ""  # the adapter for the published SDK sets it
-    _pid: int | None = field(default_factory=os.getpid)
+    _pid: int | None = field(default_factory=lambda: _pid)
+
+    @property
+    def first_child_index(self) -> int:
+        return 0
 
     @property
     def is_open(self) -> bool:
         """False after the method or hook has returned, and in a process that it has forked."""
-        return self._pid == os.getpid()
+        return self._pid == _pid
 
     def is_open_in(self, instance: Any) -> bool:
         """Reports whether the scope is a running method or hook of the instance's key."""
@@ -345,12 +360,13 @@ class StepScope(Scope):
 
     method: Scope
     parent: Scope  # the method, or the function of the outer step
-    title: str  # the step's quoted name, for messages
-    prefix: str  # begins the names of its inner steps
-    step_id: str
-    first_child_index: int
+    identity: Identity
+    call_id: uuid.UUID
     passed_positions: dict[str, int]  # where the next execution's `used_positions` begin
     failed_runs: list[str]  # the calls that the next execution continues
+    # The failed calls of outer functions or of the method that this function has awaited, with their owners.
+    awaited_failures: list[tuple[Scope, str]] = field(default_factory=list)
+    is_interrupted: bool = False  # true if the end of the attempt has cancelled an inner step or a call of the function
     is_beside_method: bool  # true in a yielding step and its inner steps, during which the method goes on
     function_task: asyncio.Task[Any] | None  # the task that awaits the function
     on_cancel: Callable[[], None]  # notes that the step is cancelled, although its thread goes on
@@ -360,16 +376,58 @@ class StepScope(Scope):
     def is_open(self) -> bool:
         return self._pid is not None and self.parent.is_open
 
+    @property
+    def title(self) -> str:
+        """The step's quoted name, for messages."""
+        return quote_name(self.identity[0])
+
+    @functools.cached_property
+    def prefix(self) -> str:
+        """The text with which the names of its inner steps begin."""
+        return inner_prefix(self.identity)
+
+    @functools.cached_property
+    def step_id(self) -> str:
+        return make_step_id(self.call_id, self.identity)
+
+    @property
+    def first_child_index(self) -> int:
+        return 2**30 + int(self.step_id[:8], 16) % 2**29  # above the numbers of methods and hooks
+
+    def __enter__(self) -> None:
+        assert self.task
+        self._token = _scope.set(self)
+        try:
+            self.task.enter(self)
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        assert self.task
+        self._pid = None
+        try:
+            _scope.reset(self._token)
+        except ValueError:  # as in ScopeBlock
+            return
+        self.task.enter(self.parent)
+
 
 def method_of(scope: Scope) -> Scope:
     return scope.method if isinstance(scope, StepScope) else scope
 
 
+def enclosing_steps(scope: Scope) -> Iterator[StepScope]:
+    """Yields the scope itself, unless it is a method, and then the scopes of its outer steps."""
+    while isinstance(scope, StepScope):
+        yield scope
+        scope = scope.parent
+
+
 def record_chunk(scope: Scope, chunk: str | None) -> None:
     """Adds the JSON of a chunk to a step and its outer steps. None means that the remaining chunks were dropped."""
-    while isinstance(scope, StepScope):
-        scope.text.add(chunk)
-        scope = scope.parent
+    for step in enclosing_steps(scope):
+        step.text.add(chunk)
 
 
 _scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
@@ -415,20 +473,6 @@ class ScopeBlock:
             _scope.reset(self._token)
         except ValueError:  # the garbage collector ends an abandoned method in another context
             return
-
-
-@contextlib.contextmanager
-def enter_step(scope: StepScope) -> Iterator[None]:
-    assert scope.task
-    token = _scope.set(scope)
-    try:
-        scope.task.enter(scope)
-        yield
-    finally:
-        scope._pid = None
-        with contextlib.suppress(ValueError):  # as in ScopeBlock
-            _scope.reset(token)
-            scope.task.enter(scope.parent)
 
 
 def current_call_id() -> str:

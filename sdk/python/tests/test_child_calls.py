@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -33,8 +34,11 @@ class Shops:
             self.events.append("-" * has_failed + key)
             assert not has_failed
 
+        async def call() -> None:
+            await self.cls.key(key).run()
+
         self.bodies[key] = body
-        return lambda: self.cls.key(key).run()
+        return call
 
     async def run(self, body: Body, method: str = "run_with_retry") -> Any:
         self.bodies["order"] = body
@@ -53,6 +57,10 @@ async def open_shops(**options: Any) -> AsyncIterator[Shops]:
 
         @limpet.method(retries=1)
         async def run_with_retry(self) -> None:
+            await self.run()
+
+        @limpet.method(retries=1, timeout="100s")
+        async def run_for_long(self) -> None:
             await self.run()
 
         @limpet.method(retries=1, shared=True)
@@ -90,6 +98,82 @@ async def test_fallback_after_a_failed_call_is_taken_again(method: str, way: str
     assert shops.events == ["-card", "wallet", "-receipt", "receipt"]
 
 
+@pytest.mark.parametrize("is_continued", [False, True])
+@pytest.mark.parametrize("has_fallback", [False, True])
+@in_virtual_time
+async def test_call_that_the_method_has_cancelled_stays_cancelled_after_a_fallback(
+    has_fallback: bool, is_continued: bool
+) -> None:
+    async with open_shops() as shops:
+        wallet, receipt = shops.pay("wallet"), shops.pay("receipt", 1)
+
+        async def card() -> None:
+            await asyncio.sleep(5 if now() < 1 else 0)
+            shops.events.append("card")
+
+        async def pay() -> None:
+            call = await limpet.start(shops.cls.key("card").run)
+            try:
+                await asyncio.wait_for(call.result(), 1)
+            except (TimeoutError, limpet.CallError):
+                await call.cancel()
+                assert has_fallback
+                await wallet()
+                await receipt()
+
+        shops.bodies.update(card=card, pay=pay)
+        await (shops.run(lambda: shops.cls.key("pay").run()) if is_continued else shops.run(pay, "plan"))
+    assert shops.events == (["wallet", "-receipt", "receipt"] if has_fallback else ["card"])
+
+
+async def test_failure_that_a_step_has_turned_into_its_result_stays() -> None:
+    async with open_shops() as shops:
+        shops.pay("card", 1)
+        wallet, attempts = shops.pay("wallet"), itertools.count()
+
+        async def is_paid(call: limpet.Call[Any]) -> bool:
+            with contextlib.suppress(limpet.CallError):
+                return await call.result() is None
+            return False
+
+        async def order() -> None:
+            has_paid = await limpet.step("wait", is_paid, await limpet.start(shops.cls.key("card").run))
+            assert next(attempts)
+            if not has_paid:
+                await wallet()
+
+        await shops.run(order)
+    assert shops.events == ["-card", "wallet"]
+
+
+@pytest.mark.parametrize("work", ["step", "call"])
+@in_virtual_time
+async def test_function_that_swallows_the_timeout_of_its_attempt_does_not_hide_a_payment(work: str) -> None:
+    async with open_shops() as shops:
+        wallet = shops.pay("wallet")
+
+        async def card() -> None:
+            if not shops.events:
+                shops.events.append("card")
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.sleep(30)
+
+        async def is_paid() -> bool:
+            await asyncio.sleep(0 if shops.events else 90)
+            with contextlib.suppress(BaseException):
+                await (limpet.step("card", card) if work == "step" else shops.cls.key("card").run())
+                return True
+            return False
+
+        async def order() -> None:
+            if not await limpet.step("try the card", is_paid):
+                await wallet()
+
+        shops.bodies["card"] = card
+        await shops.run(order, "run_for_long")
+    assert shops.events == ["card"]
+
+
 @in_virtual_time
 async def test_branch_of_a_failed_method_does_not_go_on_to_its_fallback() -> None:
     async with open_shops() as shops:
@@ -108,6 +192,32 @@ async def test_branch_of_a_failed_method_does_not_go_on_to_its_fallback() -> Non
         shops.bodies["card"] = card
         await shops.run(lambda: asyncio.gather(pay(), receipt()))
     assert shops.events.count("wallet") == 1
+
+
+@pytest.mark.parametrize("end", ["failure", "timeout", "kill", "return"])
+@in_virtual_time
+async def test_branch_makes_no_call_after_its_method_has_failed(end: str) -> None:
+    async with open_shops() as shops:
+        wallet, _, attempts, branches = shops.pay("wallet"), shops.pay("status"), itertools.count(), []
+
+        async def pay(seconds: int) -> None:
+            await asyncio.sleep(seconds)
+            await shops.cls.key("status").run_shared()
+            await wallet()
+
+        async def order() -> None:
+            if next(attempts):
+                return await wallet()
+            branches.append(asyncio.create_task(pay(200)))
+            assert end != "failure"
+            if end == "kill":
+                shops.cluster._kill()
+            await asyncio.sleep(0 if end == "return" else 150)
+
+        await shops.run(order, "run_for_long")
+        with contextlib.nullcontext() if end == "return" else pytest.raises(RuntimeError, match="return_exceptions"):
+            await branches[0]
+    assert sorted(shops.events) == ["status", "wallet"]
 
 
 async def test_loop_that_retries_a_call_does_not_make_the_first_one_anew() -> None:
@@ -249,11 +359,13 @@ async def test_call_with_a_fresh_timestamp_does_not_pay_again(new_work: str) -> 
     assert now() == (0 if new_work == "ordinary call" else 10)
 
 
-@pytest.mark.parametrize("inner_step", ["returns", "fails"])
+@pytest.mark.parametrize("end", ["kill", "failure"])
+@pytest.mark.parametrize("inner_step", ["returns", "fails", "independent", "independent and passed"])
 @in_virtual_time
-async def test_call_below_a_stored_outcome_counts_as_asked_for(inner_step: str) -> None:
+async def test_call_below_a_stored_outcome_counts_as_asked_for(inner_step: str, end: str) -> None:
     async with open_shops() as shops:
         shops.pay("card")
+        attempts = itertools.count()
 
         async def pay() -> None:
             await shops.cls.key("card").run_once(0)
@@ -261,15 +373,119 @@ async def test_call_below_a_stored_outcome_counts_as_asked_for(inner_step: str) 
 
         async def tool() -> None:
             with contextlib.suppress(AssertionError):
-                await limpet.step("pay", pay)
+                await limpet.step("pay", pay, independent="independent" in inner_step)
+            if "passed" in inner_step:
+                await limpet.step("pause", asyncio.sleep, 0)
 
         async def order() -> None:
             await limpet.step("tool", tool)
+            assert end == "kill" or next(attempts)
             await shops.cls.key("card").run_once(1)
 
-        shops.cluster.kill_worker_after_step("tool")
+        if end == "kill":
+            shops.cluster.kill_worker_after_step("tool")
         await shops.run(order)
     assert (shops.events, now()) == (["card", "card"], 0)
+
+
+@in_virtual_time
+async def test_call_of_a_hook_of_0_4_0_is_no_unasked_work() -> None:
+    async with open_shops() as shops:
+        card, attempts = shops.pay("card"), itertools.count()
+
+        async def order() -> None:
+            if next(attempts) == 0:
+                await shops.cls.key("card").run_once(0)
+                children = shops.cluster._runs[limpet.current_call_id()][1].children
+                _, call = children.popitem()
+                children[call.workflow, key] = call._replace(key=key)
+                raise ValueError
+            await limpet.step("pay", card, at_most_once=True)
+
+        key = str(uuid.uuid4())
+        await shops.run(order)
+    assert shops.events == ["card", "card"]
+
+
+@pytest.mark.parametrize("new_work", ["step", "call"])
+@pytest.mark.parametrize("fallback", ["step", "call"])
+@in_virtual_time
+async def test_timeout_around_renamed_work_does_not_lead_to_its_fallback(new_work: str, fallback: str) -> None:
+    async with open_shops() as shops:
+        card, wallet, attempts = shops.pay("card"), shops.pay("wallet"), itertools.count()
+
+        async def order() -> None:
+            attempt = next(attempts)
+            try:
+                async with asyncio.timeout(3):
+                    if new_work == "call":
+                        await shops.cls.key("card").run_once(attempt)
+                    else:
+                        await limpet.step(f"card {attempt}", card, at_most_once=True)
+            except TimeoutError:
+                await (wallet() if fallback == "call" else limpet.step("wallet", wallet))
+            assert attempt
+
+        with pytest.raises(limpet.CallError, match=r"card.* runs at most once, and can't begin"):
+            await shops.run(order)
+    assert shops.events == ["card"]
+
+
+@pytest.mark.parametrize("place", ["method", "inner step", "outer step"])
+@in_virtual_time
+async def test_failure_during_the_wait_for_earlier_work_is_retried(place: str) -> None:
+    async with open_shops() as shops:
+        card, wallet, tries = shops.pay("card"), shops.pay("wallet"), itertools.count()
+
+        async def first(number: int) -> None:
+            await asyncio.sleep(1)
+            assert number != 1
+            await limpet.step("card", card, at_most_once=True)
+
+        async def second() -> None:
+            await limpet.step("wallet", wallet, at_most_once=True)
+
+        async def both() -> None:
+            if number := next(tries):
+                await asyncio.gather(first(number), limpet.step("tool", second) if place == "inner step" else second())
+            else:
+                await first(number)
+                shops.cluster._kill()
+                await asyncio.sleep(1)
+
+        async def retry_outer() -> None:
+            with contextlib.suppress(AssertionError):
+                await limpet.step("both", both)
+            await limpet.step("both", both, retry=True)
+
+        await shops.run(retry_outer if place == "outer step" else both)
+    assert shops.events == ["card", "wallet"]
+
+
+@pytest.mark.parametrize("work", ["step", "call", "handle"])
+async def test_loop_that_swallows_a_refusal_does_not_block_the_worker(work: str) -> None:
+    async with open_shops() as shops:
+        card, has_yielded = shops.pay("card", 1), asyncio.Event()
+
+        async def repeat(function: Body) -> None:
+            asyncio.get_running_loop().call_soon(has_yielded.set)
+            for _ in range(100):
+                with contextlib.suppress(limpet.StateError):
+                    await function()
+            shops.events.append(f"yielded: {has_yielded.is_set()}")
+
+        async def order() -> None:
+            call = limpet.current_call()
+            if work == "handle":
+                await limpet.step("tool", repeat, lambda: call.step("pay", card))
+            for _ in range(2):
+                with contextlib.suppress(Exception):
+                    await limpet.step("pay", card)
+            await repeat(card if work == "call" else lambda: limpet.step("pay", card))
+
+        with pytest.raises(limpet.CallError):
+            await shops.run(order)
+    assert shops.events[-1] == "yielded: True"
 
 
 @pytest.mark.parametrize("is_in_step", [False, True])
@@ -301,4 +517,4 @@ async def test_found_call_whose_run_is_gone_is_not_recorded(is_in_step: bool, mo
 
         monkeypatch.setattr(_fake_cluster._Transport, "_wait_for_output", forget_card)
         await shops.run(retry_step if is_in_step else order)
-    assert codes == ["paid", "COMPLETED limpet.not_recorded"]
+    assert codes == ["paid", "FAILED limpet.not_recorded"]

@@ -178,3 +178,47 @@ async def test_error_of_0_4_0_keeps_the_positions_of_its_calls() -> None:
         shops.bodies["wallet"] = book
         await shops.run(order, "run")
     assert (got, next(receipts)) == ([2, 2], 3)
+
+
+@pytest.mark.parametrize("has_kill", [False, True])
+async def test_inner_step_whose_result_cannot_be_stored_does_not_run_in_each_execution(has_kill: bool) -> None:
+    async with open_shops() as shops:
+
+        async def pay() -> Any:
+            shops.events.append("paid")
+            return object()
+
+        async def tool() -> None:
+            await limpet.step("pay", pay)
+
+        async def order() -> None:
+            for _ in range(3):
+                with contextlib.suppress(limpet.StateError):
+                    await limpet.step("tool", tool, retry=True)
+                if has_kill and "kill" not in shops.events:
+                    shops.events.append("kill")
+                    shops.cluster._kill()
+
+        await shops.run(order, "run")
+    assert shops.events.count("paid") == 1
+
+
+@in_virtual_time
+async def test_inner_step_that_has_outlived_a_failed_execution_makes_no_call() -> None:
+    async with open_shops() as shops:
+        wallet, executions = shops.pay("wallet"), itertools.count()
+
+        async def pay() -> None:
+            await asyncio.sleep(15)
+            await wallet()
+
+        async def check() -> None:
+            await asyncio.sleep(1)
+            if next(executions) == 0:
+                raise ValueError
+
+        async def order() -> None:
+            await asyncio.gather(limpet.step("pay", pay), check())
+
+        await shops.run(lambda: retry_once(order), "run_for_long")
+    assert shops.events == ["wallet"]

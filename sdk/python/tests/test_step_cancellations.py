@@ -9,6 +9,7 @@ from typing import Any
 
 import limpet
 import pytest
+from limpet._instances import _steps
 from limpet._task import StepStatus
 from test_step_results import shop_with
 from virtual_time import in_virtual_time, now
@@ -162,6 +163,62 @@ async def test_timeout_inside_a_function_is_no_cancellation_of_its_step() -> Non
     async with shop_with(lambda _: asyncio.gather(limpet.step("card", card), mail())) as (cluster, shop):
         assert await shop.key("k").order() == ["gave up", pytest.approx(1.5, abs=0.02)]
         assert stored_errors(cluster) == []
+
+
+async def test_timeout_around_a_blocking_inner_step_is_no_cancellation_of_its_outer_step(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_steps, "_GRACE_SECONDS", 0.02)
+    has_begun, is_late, may_return = threading.Event(), asyncio.Event(), threading.Event()
+
+    def card() -> None:
+        has_begun.set()
+        may_return.wait()
+
+    async def tool() -> None:
+        async def expire() -> None:
+            await asyncio.to_thread(has_begun.wait)
+            limit.reschedule(0)
+            await asyncio.sleep(0)
+            is_late.set()
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                expiring = asyncio.create_task(expire())
+                await limpet.step("card", card)
+        await expiring
+
+    async def mail() -> None:
+        await is_late.wait()
+        await limpet.step("mail", may_return.set)
+
+    async with shop_with(lambda _: asyncio.gather(limpet.step("tool", tool), mail())) as (cluster, shop):
+        await shop.key("k").order()
+        assert stored_errors(cluster) == [("1:tool\0card", StepStatus.CANCELLED)]
+
+
+@in_virtual_time
+async def test_error_that_has_caused_a_cancellation_is_stored_with_it() -> None:
+    bank, tries = Bank(), itertools.count()
+
+    async def stock() -> None:
+        await asyncio.sleep(1)
+        assert next(tries)
+
+    async def order(_: Any) -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(limpet.step("stock", stock))
+                group.create_task(limpet.step("card", bank.card))
+        except ExceptionGroup:
+            await limpet.step("stock", stock, retry=True)
+            await limpet.step("wallet", bank.wallet)
+
+    async with shop_with(order) as (cluster, shop):
+        cluster.kill_worker_after_step("stock")
+        await shop.key("k").order()
+        assert stored_errors(cluster) == [("stock", StepStatus.RAISED), ("card", StepStatus.CANCELLED)]
+    assert bank.events == ["card", "wallet"]
 
 
 @in_virtual_time

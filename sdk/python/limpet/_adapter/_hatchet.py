@@ -329,8 +329,8 @@ class Bridge:
         """Sets the variables by which the SDK finds the current task, and shares the numbers of children with it."""
         if not scope.sdk_action:
             scope.sdk_action = action = f"limpet/{uuid.uuid4()}"
-            variables.workflow_spawn_indices[action] = scope.next_child_index()
-            scope.next_child_index = lambda: _take_position(action)
+            variables.workflow_spawn_indices[action] = (first := scope.first_child_index) + scope.next_position()
+            scope.next_position = lambda: _take_position(action) - first
             # Background work keeps the scope. If its numbers began again, it would get the children of the method.
             weakref.finalize(scope, variables.workflow_spawn_indices.pop, action, None)
         variables.ctx_action_key.set(scope.sdk_action)

@@ -32,10 +32,11 @@ from limpet._errors import (
 from limpet._instances._child_calls import (
     NewChild,
     claim_child,
-    find_started,
+    note_cancel,
     note_start,
     prepare_call,
     receive_outcome,
+    receive_started,
 )
 from limpet._task import Chunk, InstanceInfo, current_scope
 from limpet._wire import thread
@@ -112,14 +113,13 @@ class ClusterTransport:
             raise ClusterError(f"the run {run_id} is not a call of {request.method.title} for this key")
 
     async def output(self, run_id: str) -> dict[str, Any]:
-        return await receive_outcome(
-            find_started(run_id), thread.on_wire(self._client().output(run_id, b"", _current_watch()))
-        )
+        return await receive_started(run_id, thread.on_wire(self._client().output(run_id, b"", _current_watch())))
 
     async def instance(self, run_id: str) -> InstanceInfo | None:
         return await thread.on_wire(self._client().instance(run_id, _current_watch()))
 
     async def cancel(self, run_id: str) -> None:
+        await note_cancel(run_id)
         await thread.on_wire(self._client().ask("CancelTasks", external_ids=[run_id]))
 
     async def chunks(self, run_id: str, latest_attempt: bool) -> AsyncGenerator[Chunk, None]:
@@ -272,7 +272,7 @@ def _current_parent(request: Request, child: NewChild | None) -> Parent | None:
         if (attempt := _current_attempt()) is None:
             return None
         # Only some attempts run a hook, so its calls are always new.
-        index, key = (child.position, child.key) if child else (scope.next_child_index(), f"hook-{uuid.uuid4()}")
+        index, key = (child.position, child.key) if child else (scope.next_position(), f"hook-{uuid.uuid4()}")
         return Parent(attempt.run_id, attempt.task_run_id, index, key)
     sdk = _sdk.adapter_if_used()
     if found := sdk and sdk.current_task():

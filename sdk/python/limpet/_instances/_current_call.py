@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _log
+from limpet._errors import Refusal
 from limpet._instances._running_step import StepOptions
 from limpet._instances._step_api import FROM_ANNOTATION, step
 from limpet._instances._step_producers import enclosing_producers
@@ -214,7 +215,11 @@ class CurrentCall:
         if producers := enclosing_producers.get():
             context.run(enclosing_producers.set, producers)
         context.run(misused_handle.set, self._find_misuse(ambient))
-        return await _await_in(context, call())
+        try:
+            return await _await_in(context, call())
+        except Refusal:
+            await asyncio.sleep(0)  # a loop that swallows each refusal must not block the worker
+            raise
 
     def _find_misuse(self, ambient: Scope | None) -> StepScope | None:
         """Returns the step for which no step or call may go through this handle now."""

@@ -351,11 +351,14 @@ async def run_with_steps(
                 elif scope.steps:
                     await steps_of(scope).end_with_result(scope)
                     raise_if_refused(scope)
+                if scope.before_commit and not task.is_cancelled:
+                    await scope.before_commit()
             except _FAILURES as error:
                 if scope.steps:
+                    refusal = scope.refusal  # a later one can be a mere result of the failure
                     await steps_of(scope).end_with_failure(scope, error)
-                    if not task.is_cancelled and scope.refusal:
-                        raise scope.refusal from None
+                    if not task.is_cancelled and refusal:
+                        raise refusal from None
                 raise
             finally:
                 if scope.state:

@@ -9,9 +9,13 @@ it also outlives a failed attempt, and each execution of an outer function gets 
 A loop that only retries one step has made no such decision, so it stores nothing. For the same reason, an inner step
 doesn't store the errors of its outer steps. The pending errors of inner steps end with their outer function.
 
-There is one exception: if a failed execution has stored or replayed an inner error that isn't kept, its own error is
-stored before the function runs again. Otherwise, a later attempt would get the card's error from the first execution,
-and pay with the wallet, although the second execution has charged the card.
+There are two exceptions:
+
+* If a failed execution has stored or replayed an inner error that isn't kept, its own error is stored before the
+  function runs again. Otherwise, a later attempt would get the card's error from the first execution, and pay with the
+  wallet, although the second execution has charged the card.
+* A cancellation is stored after all other errors of its method or function, because one of them can be its cause, as in
+  a `TaskGroup`. Without that error, nothing would cancel the step in a later attempt.
 
 The failure of a call is stored in the same way. If it is still pending when the function of the call's step ends, the
 step's own error decides what later attempts do, and the next execution of that function continues the call.
@@ -24,7 +28,7 @@ from dataclasses import dataclass
 
 from limpet._base._step_name import Identity, inner_prefix, outer_steps, quote_name
 from limpet._errors import STATE_LIMIT, Refusal, StateError
-from limpet._task import Scope, StepRecord, StepScope, StepStatus, Task
+from limpet._task import Scope, StepRecord, StepStatus, Task
 
 MAX_ERRORS = 1000  # the limit of a node for one call
 MAX_ERROR_BYTES = 1 << 20  # of all these errors together
@@ -33,21 +37,19 @@ MAX_ERROR_BYTES = 1 << 20  # of all these errors together
 @dataclass(eq=False)
 class PendingError:
     record: StepRecord
-    parent: Scope  # the method or function that has got the error
     problem: str = ""  # why it can't be stored
 
 
 class KeptErrors:
     def __init__(self, task: Task) -> None:
         self._task = task
-        self._pending: dict[str, list[PendingError]] = {}  # by the name of the step, or the ID of the call's run
+        # By the method or function that has got them, and then by the name of the step, or the ID of the call's run.
+        self._pending: dict[Scope, dict[str, list[PendingError]]] = {}
         self._unwritten: deque[StepRecord] = deque()  # counts as stored, although a node hasn't confirmed it yet
         self._stored: dict[Identity, list[StepRecord]] = {}  # in their order, without used errors that aren't kept
-        self._with_calls: dict[Identity, PendingError] = {}  # the latest unstored errors of steps that have made calls
         # The steps whose latest execution has used an inner error that isn't kept.
         self._with_inner_errors: set[str] = set()
-        self.failed_runs: set[str] = set()  # the calls whose failures this attempt has got
-        self._kept_runs: set[str] = set()  # the calls whose failures it has stored
+        self._kept_runs: set[str] = set()  # the calls whose failures this attempt has stored
         self.retried_runs: set[str] = set()
         self._writing = asyncio.Lock()
         self._waiters = 0
@@ -64,37 +66,37 @@ class KeptErrors:
         latest = parent.error_orders.get(identity, 0)
         return next((record for record in self._stored[identity] if record.order > latest), None)
 
+    def has_kept(self, identity: Identity) -> bool:
+        return any(record.is_kept for record in self._stored.get(identity, ()))
+
     def use_stored(self, parent: Scope, used: StepRecord) -> None:
         parent.error_orders[used.identity] = used.order
         if not used.is_kept:
-            self.note_unkept(used.name)
+            self._note_unkept(used.name)
         # The execution that has ended with this error has consumed the earlier errors of its inner steps.
         prefix = inner_prefix(used.identity)
         for identity, records in self._stored.items():
             if identity == used.identity or identity[0].startswith(prefix):
                 records[:] = [record for record in records if record.is_kept or record.order > used.order]
 
-    def note_unkept(self, name: str) -> None:
+    def _note_unkept(self, name: str) -> None:
         self._with_inner_errors.update(outer for outer, _ in outer_steps(name))
 
     # Pending errors
 
-    def add(self, error: PendingError, *, has_made_calls: bool) -> None:
+    def add(self, parent: Scope, error: PendingError) -> None:
         record = error.record
-        error.parent.error_orders[record.identity] = record.order
-        pending = self._pending.setdefault(record.name, [])
+        parent.error_orders[record.identity] = record.order
+        pending = self._pending.setdefault(parent, {}).setdefault(record.name, [])
         if len(pending) < MAX_ERRORS:
             pending.append(error)
         else:
             pending[0].problem = f"a call can have only {MAX_ERRORS} errors"
-        if has_made_calls and isinstance(error.parent, StepScope):
-            self._with_calls[record.identity] = error
 
     def add_failed_call(self, parent: Scope, run_id: str, description: str) -> None:
-        self.failed_runs.add(run_id)
         if parent.is_open:
             record = StepRecord(run_id, 1, StepStatus.CALL_FAILED, error=description, order=1)
-            self._pending.setdefault(run_id, [PendingError(record, parent)])
+            self._pending.setdefault(parent, {}).setdefault(run_id, [PendingError(record)])
 
     def retry_calls(self, run_ids: Iterable[str]) -> None:
         """Lets a step's next execution continue these failed calls. A node ignores a call whose failure is stored."""
@@ -106,17 +108,18 @@ class KeptErrors:
     def begin_execution(self, name: str) -> None:
         self._with_inner_errors.discard(name)
 
-    def end_execution(self, scope: StepScope) -> None:
-        for name in [name for name, errors in self._pending.items() if errors[0].parent is scope]:
-            del self._pending[name]
+    def end_execution(self, scope: Scope) -> None:
+        self._pending.pop(scope, None)
 
-    def note_outcome(self, identity: Identity) -> None:
-        """Drops the pending errors of a step whose outcome has reached the method."""
-        self._pending.pop(identity[0], None)
-        self._with_calls.pop(identity, None)
+    def pop_pending(self, parent: Scope, name: str) -> list[PendingError]:
+        by_name = self._pending.get(parent, {})
+        errors = by_name.pop(name, [])
+        if not by_name:
+            self._pending.pop(parent, None)
+        return errors
 
     def has_pending(self, parent: Scope) -> bool:
-        return any(errors[0].parent is parent for errors in self._pending.values())
+        return parent in self._pending
 
     # Storing
 
@@ -130,29 +133,30 @@ class KeptErrors:
         retried = {name for name, _ in outer_steps(path)}
         if is_step and path not in self._with_inner_errors:
             retried.add(path)
-        for name, errors in list(self._pending.items()):
-            if name not in retried and not errors[0].parent.has_failed:
-                self._select(self._pending.pop(name))
+        for parent in [parent for parent in self._pending if not parent.has_failed]:
+            by_name = self._pending[parent]
+            names = [name for name in by_name if name not in retried]
+            if any(_has_cancellation(by_name[name]) for name in names):
+                names = sorted(by_name, key=lambda name: _has_cancellation(by_name[name]))
+            for name in names:
+                self.pass_error(parent, name)
 
-    def pass_callers(self, prefix: str) -> None:
-        """Selects the errors of the inner steps that have made calls, so that later attempts know each call's step."""
-        for identity, error in list(self._with_calls.items()):
-            if identity[0].startswith(prefix):
-                self._select([error])
-
-    def _select(self, errors: list[PendingError]) -> None:
-        for error in errors:
+    def pass_error(self, parent: Scope, name: str) -> None:
+        """Selects the pending errors of one step or call for `write`."""
+        for error in self.pop_pending(parent, name):
             record = error.record
             if error.problem:
                 raise refuse_error(record, error.problem)
-            self._with_calls.pop(record.identity, None)
-            self._unwritten.append(record)
+            self.write_later(record)
             if record.is_kept:
                 self.add_stored(record)
             elif record.status == StepStatus.CALL_FAILED:
                 self._kept_runs.add(record.name)
             else:
-                self.note_unkept(record.name)
+                self._note_unkept(record.name)
+
+    def write_later(self, record: StepRecord) -> None:
+        self._unwritten.append(record)
 
     @property
     def is_settled(self) -> bool:
@@ -163,9 +167,6 @@ class KeptErrors:
     def must_write(self) -> bool:
         """Calls must not overtake the calls that wait for `write`."""
         return bool(self._waiters or self._unwritten)
-
-    def has_unwritten_inside(self, identity: Identity) -> bool:
-        return any(record.name.startswith(inner_prefix(identity)) for record in self._unwritten)
 
     async def write(self) -> None:
         """Stores the selected errors. Callers return in the order in which they have come."""
@@ -183,16 +184,20 @@ class KeptErrors:
         finally:
             self._waiters -= 1
 
-    def forget(self, names: Container[str]) -> None:
+    def forget(self, parent: Scope, names: Container[str]) -> None:
         """Lets a failed attempt end the errors of these steps. Call `write` afterwards."""
-        for name, errors in self._pending.items():
+        for name, errors in self._pending.get(parent, {}).items():
             for error in errors if name in names else ():
                 error.record = error.record._replace(is_kept=False)
         for (name, _), records in self._stored.items():
             if name in names:
                 self._unwritten += [record._replace(is_kept=False) for record in records if record.is_kept]
                 records[:] = [record for record in records if not record.is_kept]
-                self.note_unkept(name)
+                self._note_unkept(name)
+
+
+def _has_cancellation(errors: list[PendingError]) -> bool:
+    return any(error.record.status == StepStatus.CANCELLED for error in errors)
 
 
 def refuse_error(record: StepRecord, problem: str) -> Refusal:

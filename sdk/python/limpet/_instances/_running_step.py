@@ -7,9 +7,7 @@ from typing import Any, NamedTuple
 from limpet._base._step_name import Identity
 from limpet._instances._kept_errors import PendingError
 from limpet._instances._step_order import Place
-from limpet._instances._step_value import (
-    ResultType,
-)
+from limpet._instances._step_value import ResultType
 from limpet._task import Scope
 
 

@@ -7,21 +7,16 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from limpet._base._step_name import Identity
-from limpet._errors import (
-    ClusterError,
-    StateError,
-)
+from limpet._errors import ClusterError, StateError
 from limpet._instances._kept_errors import MAX_ERROR_BYTES, KeptErrors, refuse_error
-from limpet._instances._step_error import add_items, encode_error
+from limpet._instances._step_error import add_items, encode_callers, encode_error
 from limpet._instances._step_items import StepItems
 from limpet._instances._step_scopes import StepScopes
-from limpet._instances._step_value import (
-    ResultType,
-    find_room,
-)
-from limpet._task import Scope, StepRecord, StepStatus
+from limpet._instances._step_value import ResultType, find_room
+from limpet._task import Scope, StepRecord, StepScope, StepStatus
 
 ITEMS_PROBLEM = "its items are too large to be stored with it"
+_CALLERS_REASON = "it has called another key, and had no result when its outer function returned"
 
 
 @dataclass
@@ -33,6 +28,7 @@ class Ending:
     is_once: bool
     problem: str = ""  # why the error of an ordinary step can't be stored
     needs_write: bool = True
+    follows_errors: bool = False  # true if the selected errors must be stored first
     earlier: StepRecord | None = None  # the outcome that a node had already
     write: asyncio.Task[None] | None = field(default=None, repr=False)  # only while it is pending
 
@@ -59,10 +55,24 @@ class StepEndings:
         if record.status != StepStatus.CANCELLED:
             self.occupied.discard(identity)
         value, reason = encode_error(error, self._scopes.calls_of(identity), self._scopes.calls_inside(identity))
-        record = record._replace(value=value, error=reason, streamed="")
+        record = record._replace(value=value, error=reason, streamed="", is_kept=record.is_kept or is_unstorable)
         with_items = self.add_items(record, result_type, MAX_ERROR_BYTES)
         problem = "" if with_items else ITEMS_PROBLEM
         return Ending(with_items or record, error if is_unstorable else None, False, problem, is_unstorable)
+
+    def pass_errors_before(self, outcome: StepRecord, scope: StepScope, next_order: Callable[[], int]) -> bool:
+        """Selects the errors on which an outcome depends, and reports whether there are any.
+
+        These are the failures of the calls that the function has only awaited. And `_unasked` must know each inner step
+        that has made calls, so one further entry names those that have no kept error.
+        """
+        for owner, run_id in scope.awaited_failures:
+            self._errors.pass_error(owner, run_id)
+        callers = self._scopes.calls_inside(outcome.identity) if outcome.status == StepStatus.DONE else {}
+        if unknown := [step for step in callers if not self._errors.has_kept(step)]:
+            entry = StepRecord(*unknown[0], StepStatus.RAISED, encode_callers(unknown), _CALLERS_REASON)
+            self._errors.write_later(entry._replace(order=next_order(), is_kept=True))
+        return bool(scope.awaited_failures or callers)
 
     def add_items(self, record: StepRecord, items: ResultType | None, limit: int) -> StepRecord | None:
         """Returns the record of an error with the items that came before the error, or None if they don't fit."""
@@ -75,14 +85,11 @@ class StepEndings:
         """Does nothing after the attempt has ended. A foreground and a background write can run at the same time."""
         while ending.needs_write and not self._task.is_cancelled:
             record = ending.record
-            if self._errors.has_unwritten_inside(record.identity):
+            if ending.follows_errors:
                 await self._errors.write()
             try:
-                if record.status == StepStatus.UNSTORABLE:
-                    self._errors.note_unkept(record.name)
-                    await self._put(record)
-                else:
-                    ending.earlier = await self._put(record)
+                earlier = await self._put(record)
+                ending.earlier = None if record.is_error else earlier
             except StateError as error:
                 if record.status != StepStatus.DONE:
                     raise refuse_error(record, str(error)) from None

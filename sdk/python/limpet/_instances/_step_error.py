@@ -14,7 +14,7 @@ import contextlib
 import json
 import sys
 import types
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, ClassVar, NamedTuple, cast
 
@@ -142,6 +142,15 @@ def read_children(text: str, identity: Identity) -> dict[Identity, Children]:
         for name, count, *calls in details["inner_children"]:
             found[name, count] = Children(*calls)
     return found
+
+
+def encode_callers(steps: Iterable[Identity]) -> str:
+    """Returns the JSON of an entry that only names steps for `read_children`. No step gets it as its error."""
+    return dump_compactly({"python": {"only_callers": True, "inner_children": [[*step, 0, {}] for step in steps]}})
+
+
+def has_only_callers(text: str) -> bool:
+    return text.startswith('{"python":{"only_callers":true')
 
 
 def read_code(text: str) -> str | None:

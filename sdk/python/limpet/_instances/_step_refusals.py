@@ -5,8 +5,9 @@ that has got it stores nothing, because that outcome would outlive the cure. A s
 its method or function gets a `RuntimeError`.
 """
 
+import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from contextvars import ContextVar
 
 from limpet._base._step_name import quote_name, split_name
@@ -27,13 +28,23 @@ def note_refusal(scope: Scope, refusal: Refusal) -> Refusal:
     return refusal
 
 
-@contextlib.contextmanager
-def noting_refusal(scope: Scope) -> Iterator[None]:
+@contextlib.asynccontextmanager
+async def noting_refusal(scope: Scope) -> AsyncIterator[None]:
     try:
         yield
     except Refusal as refusal:
         note_refusal(scope, refusal)
+        await asyncio.sleep(0)  # a loop that swallows each refusal must not block the worker
         raise
+    except asyncio.CancelledError:
+        note_interruption(scope)
+        raise
+
+
+def note_interruption(scope: Scope) -> None:
+    """Notes that a function gets a cancellation from a step or call. See `StepScope.is_interrupted`."""
+    if isinstance(scope, StepScope) and scope.task and scope.task.is_cancelled and not scope.has_returned:
+        scope.is_interrupted = True
 
 
 def raise_if_refused(scope: Scope) -> None:

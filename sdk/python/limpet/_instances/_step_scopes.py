@@ -1,43 +1,39 @@
 """Opens the scope of each execution of a step's function, and passes its calls on to the next execution."""
 
-import contextlib
 import itertools
-from collections.abc import Callable, Iterator
+import uuid
+from collections.abc import Callable
 
-from limpet._base._step_name import Identity, inner_prefix, quote_name
+from limpet._base._step_name import Identity, outer_steps
 from limpet._instances._kept_errors import KeptErrors
 from limpet._instances._running_step import RunningStep
 from limpet._instances._step_error import Children, read_children
 from limpet._instances._step_items import StepItems
-from limpet._task import Scope, StepRecord, StepScope, enter_step
+from limpet._task import Scope, StepRecord, StepScope
 
 
 class StepScopes:
-    def __init__(self, method: Scope, errors: KeptErrors) -> None:
-        self._method, self._errors = method, errors
+    def __init__(self, method: Scope, errors: KeptErrors, call_id: uuid.UUID) -> None:
+        self._method, self._errors, self._call_id = method, errors, call_id
         self._children: dict[Identity, Children] = {}  # the calls of functions that have left no outcome
+        self._inside: dict[Identity, dict[Identity, None]] = {}  # the steps that have had calls there, by outer step
 
-    @contextlib.contextmanager
-    def open(
-        self, step: RunningStep, identity: Identity, step_id: str, on_cancel: Callable[[], None]
-    ) -> Iterator[StepScope]:
+    def create(self, step: RunningStep, identity: Identity, on_cancel: Callable[[], None]) -> StepScope:
+        """The caller must enter the scope, and pass it to `end` afterwards."""
         method, parent = self._method, step.parent
-        first_child = 2**30 + int(step_id[:8], 16) % 2**29  # above the numbers of methods and hooks
         calls, passed_positions, _ = self._children.pop(identity, Children(0, {}))
-        scope = StepScope(
+        return StepScope(
             method.cls,
             method.key,
             method.task,
             is_hook=False,
-            next_child_index=itertools.count(first_child + calls).__next__,
+            next_position=itertools.count(calls).__next__,
             state=method.state,
             used_positions=dict(passed_positions),
             method=method,
             parent=parent,
-            title=quote_name(step.name),
-            prefix=inner_prefix(identity),
-            step_id=step_id,
-            first_child_index=first_child,
+            identity=identity,
+            call_id=self._call_id,
             passed_positions=passed_positions,
             failed_runs=[],
             is_beside_method=isinstance(step.result_type, StepItems)
@@ -45,29 +41,32 @@ class StepScopes:
             function_task=step.caller,
             on_cancel=on_cancel,
         )
-        try:
-            with enter_step(scope):
-                yield scope
-        finally:
-            if calls := scope.next_child_index() - first_child:
-                self._children[identity] = Children(calls, passed_positions, scope.failed_runs)
-            self._errors.end_execution(scope)
+
+    def end(self, scope: StepScope) -> None:
+        if calls := scope.next_position():
+            self._keep_calls(scope.identity, Children(calls, scope.passed_positions, scope.failed_runs))
+        self._errors.end_execution(scope)
+
+    def _keep_calls(self, identity: Identity, children: Children) -> None:
+        self._children[identity] = children
+        for outer in outer_steps(identity[0]):
+            self._inside.setdefault(outer, {})[identity] = None
 
     def calls_of(self, identity: Identity) -> Children | None:
         return self._children.get(identity)
 
     def calls_inside(self, identity: Identity) -> dict[Identity, Children]:
-        prefix = inner_prefix(identity)
-        return {inner: calls for inner, calls in self._children.items() if inner[0].startswith(prefix)}
+        return {inner: self._children[inner] for inner in self._inside.get(identity, ()) if inner in self._children}
 
     def restore_calls(self, error: StepRecord) -> None:
         """Lets a step and its inner steps go on from the execution that has ended with a stored error."""
         for identity, children in read_children(error.value, error.identity).items():
             if identity not in self._children or self._children[identity].calls < children.calls:
-                self._children[identity] = children
+                self._keep_calls(identity, children)
 
     def drop_calls(self, identity: Identity) -> None:
-        self._children.pop(identity, None)
+        for step in identity, *self._inside.pop(identity, ()):
+            self._children.pop(step, None)
 
 
 def watch_state(scope: StepScope) -> Callable[[], str | None]:

@@ -26,7 +26,8 @@ A function that has returned has taken effect, so its result is never thrown awa
   running ones while it still has its key. If the attempt is over in the cluster, it sends their results late.
 * If a result can't be stored, the error about that is stored in its place.
 
-Only a function that has got a refusal stores nothing; see `_step_refusals`.
+A function stores nothing if it has got a refusal; see `_step_refusals`. Neither does a function that has swallowed the
+end of its attempt in an inner step or a call, because its result could hide the outcome of that work.
 """
 
 import asyncio
@@ -37,24 +38,18 @@ import operator
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextvars import ContextVar
 from typing import Any, NoReturn
 
 from limpet._base._lines import Lines
-from limpet._base._step_name import Identity, inner_prefix, make_step_id, outer_steps, quote_name, split_name
+from limpet._base._step_name import Identity, make_step_id, outer_steps, quote_name, split_name
 from limpet._base._values import dump_compactly
-from limpet._errors import (
-    STATE_LIMIT,
-    ClusterError,
-    NonRetryableError,
-    Refusal,
-    StateError,
-    StepInterrupted,
-)
+from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, Refusal, StateError, StepInterrupted
 from limpet._instances._advice import StoredAnswers
 from limpet._instances._kept_errors import KeptErrors, PendingError, refuse_error
 from limpet._instances._running_step import RunningStep, StepOptions
 from limpet._instances._step_endings import ITEMS_PROBLEM, Ending, StepEndings
-from limpet._instances._step_error import encode_error
+from limpet._instances._step_error import encode_error, has_only_callers
 from limpet._instances._step_function import ReturnedAfterCancel
 from limpet._instances._step_items import StepItems
 from limpet._instances._step_log import StepLog
@@ -62,6 +57,7 @@ from limpet._instances._step_order import StepOrder
 from limpet._instances._step_producers import Producers
 from limpet._instances._step_refusals import (
     check_name,
+    note_interruption,
     note_refusal,
     noting_refusal,
     outlived,
@@ -80,8 +76,7 @@ from limpet._instances._step_value import (
     replay_items,
 )
 from limpet._instances._unasked import Unasked
-from limpet._task import Scope, StepRecord, StepScope, StepStatus, record_chunk
-from limpet._task import method_of as method_of
+from limpet._task import Scope, StepRecord, StepScope, StepStatus, enclosing_steps, method_of, record_chunk
 
 MAX_STEPS = 10_000
 _MAX_UNUSED_STEPS = 1000  # in a report to a node
@@ -93,12 +88,15 @@ _GRACE_SECONDS = 10
 _STOP_GRACE_SECONDS = 1
 _CANCEL_POLL_SECONDS = 0.01  # asyncio doesn't report that a task has taken a cancellation back
 
+# For adapters: each function is awaited before a new step with `at_most_once` begins, and its error fails that step.
+before_at_most_once: ContextVar[tuple[Callable[[], Awaitable[None]], ...]] = ContextVar("limpet_once", default=())
+
 
 async def forget_errors(parent: Scope, names: Iterable[str]) -> None:
     """Makes the errors of some steps of a method or function `independent`, so that a retry runs these steps again."""
     if isinstance(steps := method_of(parent).steps, Steps):
-        steps.errors.forget({(parent.prefix if isinstance(parent, StepScope) else "") + name for name in names})
-        with noting_refusal(parent):
+        steps.errors.forget(parent, {(parent.prefix if isinstance(parent, StepScope) else "") + name for name in names})
+        async with noting_refusal(parent):
             await steps.errors.write()
 
 
@@ -106,12 +104,6 @@ def steps_of(method: Scope) -> "Steps":
     if not isinstance(method.steps, Steps):
         method.steps = Steps(method)
     return method.steps
-
-
-def _count_at_most_once(scope: Scope) -> None:
-    scope.at_most_once_steps += 1
-    if isinstance(scope, StepScope):
-        _count_at_most_once(scope.parent)
 
 
 class Steps:
@@ -136,8 +128,8 @@ class Steps:
         # The outcomes of earlier attempts that this attempt hasn't used. Each record has its number in the order.
         self._records: dict[Identity, tuple[float, StepRecord]] = {}
         self._earlier_steps: dict[Identity, None] = {}  # all steps of earlier attempts that may have taken effect
-        self._inner_outcomes: dict[str, set[Identity]] = {}  # that `_records` keeps, by the prefix of their outer step
-        self._scopes = StepScopes(method, self.errors)
+        self._inner_outcomes: dict[Identity, set[Identity]] = {}  # that `_records` keeps, by their outer step
+        self._scopes = StepScopes(method, self.errors, self._call_id)
         self._endings = StepEndings(method, self.errors, self._scopes, self._put)
         self._once_methods: dict[str, bool] = {}  # by workflow
         self._confirmed_at: float | None = None  # when the latest successful request was sent; None before the load
@@ -173,6 +165,10 @@ class Steps:
                 self._dismiss(step)
         except Refusal as refusal:
             note_refusal(parent, refusal)
+            await asyncio.sleep(0)  # a loop that swallows each refusal must not block the worker
+            raise
+        except asyncio.CancelledError:
+            note_interruption(parent)
             raise
 
     async def _wait_for_earlier_steps(self, step: RunningStep) -> None:
@@ -190,8 +186,9 @@ class Steps:
         await self._refuse_if_ending(step, is_new=True)
 
     def _admit(self, step: RunningStep) -> None:
-        parent, name, own = step.parent, step.name, split_name(step.name)[1]
+        parent, name = step.parent, step.name
         if name in self._running:
+            own = split_name(name)[1]
             raise RuntimeError(
                 f"the step {quote_name(name)} is already running: give parallel steps different names, "
                 f"such as {own + ':ID'!r}. To retry a step, wait until it has ended, "
@@ -201,7 +198,8 @@ class Steps:
         self._running[name] = self._running_by_parent.setdefault(id(parent), {})[name] = step
         self._requested[name] = max(step.identity[1], self._requested.get(name, 0))
         if step.options.at_most_once:
-            _count_at_most_once(parent)
+            for scope in self._method, *enclosing_steps(parent):
+                scope.at_most_once_steps += 1
 
     def _dismiss(self, step: RunningStep) -> None:
         if step.place:
@@ -251,13 +249,16 @@ class Steps:
         """
         own, deadline = {path, *(name for name, _ in outer_steps(path))}, self.loop.time() + _GRACE_SECONDS
         while steps := [step for step, check in self._cancel_checks.items() if check()]:
-            if any(
-                step.name in own for step in steps
-            ):  # two cancelled functions that clean up would wait for each other
+            # Two cancelled functions that clean up would wait for each other.
+            if any(step.name in own for step in steps):
                 return
             if self.loop.time() >= deadline:
+                # A timeout can be around only the innermost step of a task. Its entry is enough for a later attempt.
+                innermost = {step.caller: step for step in self._running.values()}
                 for step in steps:
-                    self._note_cancellation(step)
+                    if innermost[step.caller] is step:
+                        self._note_cancellation(step)
+                    self._cancel_checks.pop(step, None)
                 return
             await asyncio.wait([step.ended for step in steps], timeout=_CANCEL_POLL_SECONDS)
 
@@ -292,8 +293,7 @@ class Steps:
             step.cancellation = self._add_error(step, ending)
 
     def _add_error(self, step: RunningStep, ending: Ending) -> PendingError:
-        error = PendingError(ending.record, step.parent, ending.problem)
-        self.errors.add(error, has_made_calls=self._scopes.calls_of(ending.record.identity) is not None)
+        self.errors.add(step.parent, error := PendingError(ending.record, ending.problem))
         return error
 
     # The end of the method, or of an outer function. Its scope must still be open.
@@ -314,6 +314,7 @@ class Steps:
         if parent.has_failed:
             return
         parent.has_failed = True
+        self.unasked.note_failure()
         try:
             if not isinstance(error, asyncio.CancelledError) and not self._task.is_cancelled:
                 self._end_repeated_cancellations(parent)
@@ -416,7 +417,7 @@ class Steps:
     def _use_stored_error(self, step: RunningStep, record: StepRecord) -> None:
         self.unasked.note_answer(record.identity)
         self.errors.use_stored(step.parent, record)
-        if record.is_kept:
+        if record.is_kept and record.status != StepStatus.UNSTORABLE:  # that error has its own advice
             self.answers.errors[record.identity] = step.options.at_most_once
         self._scopes.restore_calls(record)
 
@@ -432,9 +433,12 @@ class Steps:
 
     async def _execute(self, step: RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
         (name, count), is_once = identity, step.options.at_most_once
-        if is_once and self.unasked.describe_first():
-            await self.unasked.wait(f"the step {quote_name(name, count)}")
+        if (is_once or self.unasked.cancelled) and self.unasked.describe_first():
+            title = f"the step {quote_name(name, count)}" if is_once else self.unasked.cancelled
+            await self.unasked.wait(title, step.parent)
             await self._refuse_if_ending(step)
+        for prepare in before_at_most_once.get() if is_once else ():
+            await prepare()
         if children := self._scopes.calls_of(identity):
             self.errors.retry_calls(children.failed_runs)
         if not self.is_settled:
@@ -475,30 +479,35 @@ class Steps:
         result: Any
         cancellation = None
         self.errors.begin_execution(name)
-        on_cancel = functools.partial(self._note_cancellation, step)
-        with self._scopes.open(step, identity, self._id_of(identity), on_cancel) as scope:
-            find_change = watch_state(scope)
-            try:
-                result, status = await self._run_with_inner_steps(scope, run), StepStatus.DONE
-            except ReturnedAfterCancel as late:
-                result, status, cancellation = late.value, StepStatus.DONE, late.cancellation
-            except (Exception, asyncio.CancelledError) as error:
-                # The function can also get a CancelledError from a task that it awaits.
-                if not isinstance(error, Exception) and (step.is_cancelled or self._task.is_cancelled):
-                    raise
-                result, status = error, StepStatus.FAILED
+        scope = self._scopes.create(step, identity, functools.partial(self._note_cancellation, step))
+        try:
+            with scope:
+                find_change = watch_state(scope)
+                try:
+                    result, status = await self._run_with_inner_steps(scope, run), StepStatus.DONE
+                except ReturnedAfterCancel as late:
+                    result, status, cancellation = late.value, StepStatus.DONE, late.cancellation
+                except (Exception, asyncio.CancelledError) as error:
+                    # The function can also get a CancelledError from a task that it awaits.
+                    if not isinstance(error, Exception) and (step.is_cancelled or self._task.is_cancelled):
+                        raise
+                    result, status = error, StepStatus.FAILED
+        finally:
+            self._scopes.end(scope)
         duration_us = round((time.monotonic() - began) * 1e6)
         if scope.refusal or isinstance(result, Refusal):
             if cancellation:
                 raise cancellation
             raise_if_refused(self._method)
+        if scope.is_interrupted:
+            raise asyncio.CancelledError
         if status == StepStatus.FAILED:
             self._log.log_original(scope, result)
         if status == StepStatus.FAILED or not step.parent.is_open:
             await self._stop_if_over(step)
-        if status == StepStatus.DONE or is_once:
-            self.errors.pass_callers(scope.prefix)
         record = StepRecord(*identity, status, duration_us=duration_us, order=self._order.next_number())
+        is_outcome = status == StepStatus.DONE or is_once
+        follows_errors = is_outcome and self._endings.pass_errors_before(record, scope, self._order.next_number)
         try:
             if changed := find_change():
                 raise StateError(
@@ -525,7 +534,7 @@ class Steps:
                 raise refuse_error(record, ITEMS_PROBLEM)
             record, result = with_items, None
         record = record._replace(streamed=scope.text.as_json(find_room(record, self._task.max_message)))
-        return Ending(record, result, is_once), cancellation
+        return Ending(record, result, is_once, follows_errors=follows_errors), cancellation
 
     async def _run_with_inner_steps(self, scope: StepScope, run: Callable[[], Awaitable[Any]]) -> Any:
         """Ends a function's inner steps as `run_with_steps` ends the steps of a method."""
@@ -557,6 +566,8 @@ class Steps:
             raise
         record = ending.earlier or ending.record
         if record.status == StepStatus.UNSTORABLE:
+            self.errors.add_stored(record)
+            self.errors.use_stored(step.parent, record)
             raise advise_to_forget(ending.result, record, self._method)
         if record.status == StepStatus.RAISED:
             self._add_error(step, ending)
@@ -603,11 +614,11 @@ class Steps:
         self.unasked.add_stored(records, self._id_of)
         for number, record in sorted(numbered):
             identity = record.identity
-            if record.is_error:
-                self.errors.add_stored(record)
-            else:
+            if not record.is_error:
                 self._records[identity] = number, record
                 self._endings.occupied.add(identity)
+            elif not has_only_callers(record.value):
+                self.errors.add_stored(record)
             if record.status not in (StepStatus.RAISED, StepStatus.CANCELLED):
                 self._earlier_steps[identity] = None
 
@@ -647,7 +658,7 @@ class Steps:
 
     def _advance(self, step: RunningStep, number: float, outcome: StepRecord) -> None:
         identity, parent = outcome.identity, step.parent
-        self.errors.note_outcome(identity)
+        self.errors.pop_pending(parent, step.name)
         if outcome.status == StepStatus.FAILED:
             parent.failed_steps[step.name] = True
         else:
@@ -655,11 +666,11 @@ class Steps:
         parent.step_counts[step.name] = outcome.number
         parent.unsent_chunks.pop(step.name, None)
         self._scopes.drop_calls(identity)
-        for inner in self._inner_outcomes.pop(inner_prefix(identity), ()):
+        for inner in self._inner_outcomes.pop(identity, ()):
             del self._records[inner]
         if isinstance(parent, StepScope):
             self._records[identity] = number, outcome
-            self._inner_outcomes.setdefault(parent.prefix, set()).add(identity)
+            self._inner_outcomes.setdefault(parent.identity, set()).add(identity)
         else:
             self._records.pop(identity, None)
 

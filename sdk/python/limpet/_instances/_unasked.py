@@ -3,6 +3,8 @@
 A deploy can rename a step, and a timestamp in an argument makes a call look new. So no new work with `at_most_once`
 begins while such earlier work is left. A step or call also counts as asked for if the store has answered one of its
 outer steps, because their functions don't run then.
+
+A timeout around the new work can end its wait, and lead to a fallback. So from then on, all new work waits.
 """
 
 import asyncio
@@ -10,11 +12,11 @@ import contextlib
 from collections.abc import Callable, Iterable
 
 from limpet._base._step_name import Identity, outer_steps, quote_name
-from limpet._child_keys import step_id_in
+from limpet._child_keys import is_of_hook, step_id_in
 from limpet._errors import REPEATS_EFFECT, STEP_REFUSED, Refusal
 from limpet._instances._advice import forget_command
 from limpet._instances._step_error import read_children
-from limpet._task import ChildKey, Scope, StepRecord
+from limpet._task import ChildKey, Scope, StepRecord, StepStatus
 
 # The time in which parallel branches must ask for their earlier work.
 _WAIT_SECONDS = 10
@@ -26,7 +28,10 @@ class Unasked:
         self._method = method
         self._steps: dict[Identity, None] = {}
         earlier = method.task.earlier_children.values()
-        self._calls = {call: None for call in earlier if call.is_at_most_once and not call.is_continued}
+        self._calls = {
+            call: None for call in earlier if call.is_at_most_once and not (call.is_continued or is_of_hook(call.key))
+        }
+        self.cancelled = ""  # the title of the first work whose wait was cancelled
         self._callers: dict[str, Identity] = {}  # the steps that may have made these calls, by their IDs
         self.answered: set[Identity] = set()  # the steps that were answered without their function
         self._changed = asyncio.Event()
@@ -36,7 +41,7 @@ class Unasked:
             if record.must_not_repeat:
                 self._steps[record.identity] = None
             if self._calls:
-                failed_inside = read_children(record.value, record.identity) if record.is_error else {}
+                failed_inside = {} if record.status == StepStatus.DONE else read_children(record.value, record.identity)
                 for identity in record.identity, *outer_steps(record.name), *failed_inside:
                     self._callers[id_of(identity)] = identity
 
@@ -53,6 +58,9 @@ class Unasked:
         self.answered.add(identity)
         self._changed.set()
 
+    def note_failure(self) -> None:
+        self._changed.set()
+
     def describe_first(self) -> tuple[str, str] | None:
         """Returns the title of an unasked step or call, and the command that forgets it."""
         while step := next(iter(self._steps), None):
@@ -67,13 +75,22 @@ class Unasked:
             del self._calls[call]
         return None
 
-    async def wait(self, title: str) -> None:
-        """Returns when the new work with this title may begin, or raises a `Refusal`."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_WAIT_SECONDS):
-                while self.describe_first():
-                    self._changed.clear()
-                    await self._changed.wait()
+    async def wait(self, title: str, parent: Scope) -> None:
+        """Returns when the new work with this title may begin, or raises a `Refusal`.
+
+        If its method or function has failed, the branch that would have asked can be the cause, so a retry may help.
+        """
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_WAIT_SECONDS):
+                    while self.describe_first() and not parent.has_failed:
+                        self._changed.clear()
+                        await self._changed.wait()
+        except asyncio.CancelledError:
+            self.cancelled = self.cancelled or title
+            raise
+        if self.describe_first() and parent.has_failed:
+            raise RuntimeError(f"{title} has outlived its method or step, which has failed")
         if unasked := self.describe_first():
             raise Refusal(
                 f"{title} runs at most once, and can't begin: an earlier attempt has begun {unasked[0]}, which also "

@@ -14,6 +14,7 @@ from limpet._wire.nodes import Nodes
 
 _FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.1, 2
 _REPORT_SECONDS = 2  # the completion of a call waits for the report of its unused steps
+_STEP_FIELDS = ["count" if name == "number" else name for name in StepRecord._fields]
 
 
 async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list[StepRecord] | None:
@@ -69,8 +70,7 @@ async def report_unused(nodes: Nodes, action: Message, steps: Sequence[tuple[str
 
 def encode_put(nodes: Nodes, action: Message, record: StepRecord, late: dict[str, str] | None = None) -> bytes:
     """Returns a PutStepRequest. Any thread can call it."""
-    step = record._asdict()
-    step["count"] = step.pop("number")
+    step = {name: value for name, value in zip(_STEP_FIELDS, record, strict=True) if value}
     request: bytes = rpc("PutStep").request(step=step, late=late, **attempt_of(action)).SerializeToString()
     if len(request) > nodes.max_message:  # a node would refuse it with the same code as for a lack of memory
         problem = f"the step {quote_name(record.name)} has {len(request)} bytes, but max-message is {nodes.max_message}"

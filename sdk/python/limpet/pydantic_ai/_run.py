@@ -21,8 +21,8 @@ from pydantic_ai.exceptions import UserError
 from limpet._base._step_name import Identity, split_name
 from limpet._errors import NonRetryableError
 from limpet._instances._current_call import current_call
-from limpet._instances._steps import forget_errors, method_of
-from limpet._task import Scope, StepScope, current_scope
+from limpet._instances._steps import forget_errors
+from limpet._task import Scope, StepScope, current_scope, method_of
 
 _MAX_NAME_BYTES = 256
 

@@ -41,10 +41,11 @@ from limpet._instances import _failure, _shared_calls
 from limpet._instances._child_calls import (
     NewChild,
     claim_child,
-    find_started,
+    note_cancel,
     note_start,
     prepare_call,
     receive_outcome,
+    receive_started,
 )
 from limpet._instances._instances import Instances
 from limpet._instances._steps import MAX_STEPS
@@ -914,7 +915,7 @@ class _Transport:
             run.moves_clock = scope.task.run.moves_clock
         if failed:
             run.earlier_call_id, run.steps, run.children = failed.call_id, failed.steps, failed.children
-            self._cluster._forget_failures(run)
+            self._cluster._forget_failures(run, with_cancelled=True)
         if request.idempotency_key:
             call = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key, run.user
             if (earlier := self._idempotent.setdefault(call, run.id)) != run.id:
@@ -930,7 +931,7 @@ class _Transport:
             raise ClusterError(f"the run {run_id} is not a call of {request.method.title} for this key")
 
     async def output(self, run_id: str) -> dict[str, Any]:
-        return await receive_outcome(find_started(run_id), self._wait_for_output(run_id))
+        return await receive_started(run_id, self._wait_for_output(run_id))
 
     async def _wait_for_output(self, run_id: str) -> dict[str, Any]:
         _, _, task = self._cluster._runs[run_id]
@@ -947,6 +948,7 @@ class _Transport:
         return run.instance
 
     async def cancel(self, run_id: str) -> None:
+        await note_cancel(run_id)
         self._cluster._runs[run_id][2].cancel()
 
     async def list_calls(self, cls: Class, key: str) -> list[CallEntry]:
