@@ -201,6 +201,13 @@ async def open_page(shop: Shop, build: Build, *others: type[limpet.Stateful]) ->
         async def clear(self) -> None:
             self.history.clear()
 
+        async def cut(self, order: tuple[int, str]) -> None:
+            length, ending = order
+            await (self.history.truncate(length) if length else self.history.clear())
+            if ending == "run":
+                await self.say("two")
+            assert ending != "failure"
+
         async def chat_and_fail(self, request: Any) -> None:
             await self.chat(request)
             if Conversation.failures:

@@ -287,8 +287,13 @@ async def test_a_job_that_has_outlived_its_call_does_not_join_the_next_call() ->
 @in_loop
 async def test_a_turn_that_is_too_large_even_with_short_parts_leaves_a_note() -> None:
     parts = [TextPart("x" * 8000)] * 500
+
+    async def add(history: History) -> None:
+        with pytest.raises(limpet.AppError, match="too large"):
+            await history.add([ModelRequest([UserPromptPart("one")]), ModelResponse(parts)])
+
     async with serve() as (keys, _):
-        await keys.do(lambda history: history.add([ModelRequest([UserPromptPart("one")]), ModelResponse(parts)]))
+        await keys.do(add)
         ((_, note),) = await keys.turns()
     assert "too large to store" in note
 
@@ -376,3 +381,19 @@ async def test_a_run_fails_if_its_turn_has_lost_a_value() -> None:
         await keys.do(run)
         (turn,) = await keys.do(lambda history: history.last(1))
     assert turn.error == "The answer has failed." and "success: paid 1" in describe(turn.messages)
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+@in_loop
+async def test_add_raises_an_error_if_it_loses_a_part_of_the_turn(is_large: bool) -> None:
+    answer = ModelResponse([TextPart("x" * (4 << 20 if is_large else 1))], metadata={} if is_large else {"a": object()})
+
+    async def add(history: History) -> tuple[Any, str | None]:
+        with pytest.raises(limpet.AppError if is_large else limpet.StateError) as caught:
+            await history.add([ModelRequest([UserPromptPart("one")]), answer])
+        return caught.value, (await history.last(1))[0].error
+
+    async with serve() as (keys, _):
+        error, shown = await keys.do(add)
+        assert (await keys.turns())[0][0] == "user: one"  # a method that catches the error keeps its payments
+    assert error.code == ("too_large" if is_large else "limpet.bad_state") and shown

@@ -155,6 +155,71 @@ async def test_payments_without_an_approval_survive_several_cancellations(build:
     assert shop.paid == [-1, 2, 3]
 
 
+@pytest.mark.parametrize("place", ["in the payment", "after the payment"])
+@pytest.mark.parametrize("metadata", [None, {"limpet": False}], ids=["ordinary", "no step"])
+@in_loop
+async def test_a_tool_is_noted_before_its_inner_step_pays(build: Build, metadata: Any, place: str) -> None:
+    shop, gate = Shop(), Gate()
+
+    async def charge() -> None:
+        shop.paid.append(3)
+        if place == "in the payment":
+            await gate.wait()
+
+    async def buy() -> None:
+        await limpet.step("charge", charge, at_most_once=True)
+        await gate.wait()
+
+    @shop.agent.tool_plain(metadata=metadata)
+    async def order() -> None:
+        await limpet.step("buy", buy)
+
+    @shop.agent.tool_plain(metadata=metadata)
+    async def browse() -> None:
+        await limpet.step("browse", asyncio.Event().wait)
+
+    shop.script([Use("browse", id="a"), Use("order", id="b")])
+    async with open_page(shop, build) as page:
+        await cancel_at(gate, page, {"message": user("one")})
+        assert await page.outlines() == [["one"], ["|", "tool-order output-error"]]
+        assert (await last_turn(page))["messages"][1]["parts"][1]["errorText"].startswith("The outcome is unknown")
+        assert (await page.refusal({"message": user("one"), "replace": True})).code == "cannot_undo"
+    assert shop.paid == [3]
+
+
+@pytest.mark.parametrize("size", [5, 100_000])
+@in_loop
+async def test_an_interrupted_message_keeps_the_metadata_that_fits(build: Build, size: int) -> None:
+    shop, gate = Shop(), Gate()
+    shop.script([Use("pay", {"dollars": 2})], [gate])
+    message = user("one") | {"metadata": {"author": "x" * size}}
+    async with open_page(shop, build) as page:
+        await cancel_at(gate, page, {"message": message})
+        shown = (await last_turn(page))["messages"][0]
+        await page.key.remind()
+        assert (await page.key.messages())["turns"][0]["messages"][0] == shown
+    assert (shown.get("metadata"), outline(shown)) == (message["metadata"] if size == 5 else None, ["one"])
+
+
+@pytest.mark.parametrize("ending", ["nothing", "run", "failure"])
+@pytest.mark.parametrize("length", [0, 1])
+@in_loop
+async def test_cutting_the_history_removes_an_interrupted_turn(build: Build, length: int, ending: str) -> None:
+    shop, gate = Shop(), Gate()
+    async with open_page(shop, build) as page:
+        for _ in range(length):
+            await page.say("kept")
+        kept = await page.outlines()
+        shop.script([Use("pay", {"dollars": 2})], [gate])
+        await cancel_at(gate, page, {"message": user("one")})
+        interrupted = await page.outlines()
+        shop.script(["ok"])
+        with contextlib.suppress(limpet.CallError):
+            await page.key.cut((length, ending))
+        expected = {"nothing": kept, "run": [*kept, ["two"], ["|", "ok"]], "failure": interrupted}
+        assert await page.outlines() == expected[ending] and has_note(page) == (ending == "failure")
+
+
 @in_loop
 async def test_a_cancelled_regeneration_that_has_paid_replaces_its_turns(build: Build) -> None:
     shop, gate = Shop(), Gate()

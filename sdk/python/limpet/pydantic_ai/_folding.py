@@ -7,7 +7,7 @@ from pydantic_ai.messages import ModelMessage, ModelMessagesTypeAdapter, ModelRe
 
 from limpet.pydantic_ai._json import Json
 from limpet.pydantic_ai._note import NotedTool, NotedTurn
-from limpet.pydantic_ai._page import Answer, answer_of
+from limpet.pydantic_ai._page import Answer, answer_of, question_of
 from limpet.pydantic_ai._turn import Turn, approval_id, find_open_calls
 
 _INTERRUPTED = "The answer was interrupted."
@@ -39,6 +39,8 @@ def _is_waiting_for(turn: Turn, entry: NotedTurn) -> bool:
 def _begin_turn(entry: NotedTurn) -> Turn:
     turn = Turn(call=entry.run_id, question_id=entry.question_id, answer_id=entry.answer_id)
     turn.add_messages([ModelRequest([UserPromptPart(entry.prompt or "")])])
+    if entry.metadata is not None:
+        turn.question = question_of(turn) | {"metadata": entry.metadata}
     _add_tools(turn, entry)
     return turn
 

@@ -21,6 +21,7 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import ModelRequestContext
 
 from limpet._errors import StateError
+from limpet._instances._steps import before_at_most_once
 from limpet.pydantic_ai._json import Json
 from limpet.pydantic_ai._note import NotedTool, NotedTurn, NoteWriter
 from limpet.pydantic_ai._operations import read_options
@@ -79,14 +80,24 @@ class TurnGuard(AbstractCapability[Any]):
                 tool.has_begun, tool.is_once, tool.content = True, True, UNKNOWN
             await self.note.write()
 
+        is_running, has_noted_step = True, False
+
+        async def note_step() -> None:
+            nonlocal has_noted_step
+            if self.entry and is_running:  # a task that the tool has started can outlive it
+                has_noted_step, tool = True, self._find_tool(ctx, call)
+                tool.has_begun, tool.is_once, tool.outcome, tool.content = True, True, "failed", UNKNOWN
+                await self.note.write()
+
         def note(outcome: Any, content: Any, *, has_begun: bool = True) -> None:
             has_once_step = self.control.begun.count(call.tool_name) > begun_before
-            if self.entry and (is_once or ctx.tool_call_approved or has_once_step):
+            if self.entry and (is_once or ctx.tool_call_approved or has_once_step or has_noted_step):
                 tool = self._find_tool(ctx, call)
                 tool.has_begun, tool.is_once = has_begun or has_once_step or ctx.tool_call_approved, has_once_step
                 tool.outcome, tool.content = outcome, content
                 self.note.write_soon()
 
+        token = before_at_most_once.set((*before_at_most_once.get(), note_step))
         try:
             result = await handler(args)
             content = self._accept_result(call, result)
@@ -100,6 +111,9 @@ class TurnGuard(AbstractCapability[Any]):
         except Exception:
             note("failed", UNKNOWN)
             raise
+        finally:
+            is_running = False
+            before_at_most_once.reset(token)
         note("success", content)
         return result
 

@@ -19,7 +19,6 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.result import StreamedRunResult
 
-from limpet._base import _log
 from limpet._instances._current_call import CurrentCall, current_call
 from limpet._stored import Stored, state_in_method
 from limpet._task import current_scope
@@ -27,7 +26,7 @@ from limpet.pydantic_ai._messages import find_new_messages
 from limpet.pydantic_ai._run import RunControl, find_begun_tools
 from limpet.pydantic_ai._turn import Turn, close_open_calls, find_open_calls, interrupt
 from limpet.pydantic_ai._turn_list import TurnList
-from limpet.pydantic_ai._turn_run import Prompt, TurnRun
+from limpet.pydantic_ai._turn_run import Prompt, TurnRun, describe_failure, describe_loss
 
 T = TypeVar("T")
 
@@ -87,7 +86,8 @@ class History(TurnList):
         """Stores the new messages of a finished run, or a list of messages, such as a reminder without a prompt.
 
         Messages that begin with results for the last turn's open tool calls continue that turn. In a list, each
-        further prompt begins another turn.
+        further prompt begins another turn. A turn that can't be stored exactly is stored as far as possible, and then
+        raises the same errors as in `run`.
         """
         await self._in_call(lambda: self._add(source))
 
@@ -112,7 +112,8 @@ class History(TurnList):
                 "or a list of messages such as [ModelResponse([TextPart(text)])]"
             )
 
-        position, turns, losses = len(self), list[Turn](), list[str]()
+        position, turns = len(self), list[Turn]()
+        first_loss: Exception | None = None
         for messages in filter(None, groups):
             last = [] if turns else await self.last(1)
             if last and _answers_open_calls(messages[0], last[0]):
@@ -123,14 +124,15 @@ class History(TurnList):
             turn.at_most_once_tools = sorted({*turn.at_most_once_tools, *_find_at_most_once_tools(messages)})
             if messages[-1].state == "interrupted":  # nobody may approve the tool calls of a stopped answer
                 messages = messages + close_open_calls(turn.messages + messages, interrupt)
-            losses += turn.add_messages(messages) + turn.set_output(output)
+            if loss := describe_loss(turn.add_messages(messages) + turn.set_output(output)):
+                turn.error, first_loss = describe_failure(loss), first_loss or loss
             turns.append(turn)
         if len(turns) != 1:
             await self._replace(position, len(self), turns)
         elif problem := await self._store(position, len(self), turns[0]):
-            losses.append(f"it is shortened, because {problem}")
-        if losses:
-            _log.warning(f"the turn of the call {current_call().id} can't be stored exactly: {losses[0]}")
+            first_loss = first_loss or describe_loss([], problem)
+        if first_loss:
+            raise first_loss
 
     async def _in_call(self, work: Callable[[], Awaitable[T]]) -> T:
         """Runs work as a method of the instance, even in a queue whose jobs have the context of another call.

@@ -44,6 +44,7 @@ class NotedTurn(BaseModel):
     question_id: str
     answer_id: str
     prompt: str | None = None  # of a new turn
+    metadata: Any = None  # of the page's message that has begun a new turn
     tools: list[NotedTool] = []
 
 
@@ -77,6 +78,7 @@ class NoteWriter:
         self.opening = asyncio.Lock()
         # The length and the last answer's ID of each history, after the folding and before other changes.
         self.ends: dict[str, tuple[int, str | None]] = {}
+        self.cuts: dict[str, int] = {}  # the lengths to which the method has cut histories before the folding
         self._written = ""
         self._writing = asyncio.Lock()
         self._background: set[asyncio.Task[None]] = set()
@@ -117,7 +119,7 @@ class NoteWriter:
         note = _Note(turns=self.turns)
         while len((text := note.model_dump_json(exclude_defaults=True)).encode()) > MAX_NOTE_BYTES:
             tools = [tool for turn in self.turns for tool in turn.tools]
-            places: list[tuple[Any, str]] = [(turn, "prompt") for turn in self.turns]
+            places: list[tuple[Any, str]] = [(turn, name) for turn in self.turns for name in ("prompt", "metadata")]
             places += [(tool, name) for tool in tools for name in ("args", "content")]
             owner, name = max(places, key=lambda place: len(json.dumps(getattr(*place))))
             if len(json.dumps(getattr(owner, name))) < 400:

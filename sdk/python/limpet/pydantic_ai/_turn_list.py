@@ -1,11 +1,10 @@
 """`TurnList`, the part of a `History` that reads and stores turns."""
 
+import math
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 
-from pydantic_ai.messages import (
-    ModelMessage,
-)
+from pydantic_ai.messages import ModelMessage
 
 from limpet._base import _options
 from limpet._errors import StateError
@@ -28,6 +27,20 @@ class TurnList(StoredList[Turn]):
         super().__init__(Turn)
         self._recent = _options.whole_number("recent", recent, 1, 1_000_000)
 
+    def clear(self) -> Awaitable[None]:
+        """Removes all turns."""
+        super().clear()
+        return self.truncate(0)
+
+    def truncate(self, length: int, /) -> Awaitable[None]:
+        """Keeps the first `length` turns, and removes the others, including interrupted turns."""
+        done, scope = super().truncate(length), current_scope()
+        assert scope
+        if (note := writer_of(scope)).turns and not note.ends:
+            note.cuts[self._name] = min(length, note.cuts.get(self._name, length))
+            scope.before_commit = self._open
+        return done
+
     async def _load_messages(self) -> list[ModelMessage]:
         start, folded = await self._read_folded()
         first = max(0, start + len(folded) - self._recent)
@@ -48,7 +61,8 @@ class TurnList(StoredList[Turn]):
             if not note.ends and note.turns:
                 for name in {turn.history for turn in note.foreign}:
                     if isinstance(history := getattr(instance, name, None), TurnList):
-                        start, turns = await history._fold(note.foreign)
+                        cut = note.cuts.get(name, math.inf)
+                        start, turns = await history._fold([turn for turn in note.foreign if turn.position < cut])
                         for position, turn in enumerate(turns, start):
                             await history._store(position, len(history), turn, _NEXT_TURN_BYTES)
                 await note.write()

@@ -155,6 +155,7 @@ class TurnRun:
         if not self._is_continued and self._prompt is not None:
             content = dump_parts(shorten([ModelRequest([UserPromptPart(self._prompt)])]))[0]["content"]
             entry.prompt = content if isinstance(content, str) else "\n".join(content)
+            entry.metadata = (self.turn.question or {}).get("metadata")
         for call in find_open_calls(self.turn.messages):
             given = self._find_given_result(call)
             result = dump_parts([ModelRequest([given or _result(call, NOT_RUN, "failed")])])[0]
@@ -272,7 +273,7 @@ class TurnRun:
         history, turn = self._history, self.turn
         await self._note.flush()
         await self._find_repeated_ids()
-        loss: Exception | None = StateError(f"the turn can't be stored: {self._losses[0]}") if self._losses else None
+        loss = describe_loss(self._losses)
         turn.error = turn.error or (describe_failure(loss) if loss else None)
         if self._is_continued and self.position < len(history):  # a tool may have changed the list meanwhile
             problem = await history._store(self.position, self.position + 1, turn)
@@ -282,8 +283,8 @@ class TurnRun:
         else:
             return loss
         if problem and not loss:
-            loss = answer_too_large()
-            loss.__cause__, turn.error = problem, turn.error or loss.message
+            loss = describe_loss([], problem)
+            turn.error = turn.error or answer_too_large().message
         return loss
 
     async def _find_repeated_ids(self) -> None:
@@ -310,6 +311,16 @@ def check_size(size: int, limit: int) -> None:
             f"the message needs {size} bytes in its turn, but the limit is {limit}; "
             "send a shorter text or smaller files",
         )
+
+
+def describe_loss(losses: list[str], size_problem: StateError | None = None) -> Exception | None:
+    """Returns the error for a turn that lacks values without a JSON form, or that is shortened."""
+    if losses:
+        return StateError(f"the turn can't be stored: {losses[0]}")
+    if size_problem:
+        (error := answer_too_large()).__cause__ = size_problem
+        return error
+    return None
 
 
 def describe_failure(error: BaseException) -> str | None:
