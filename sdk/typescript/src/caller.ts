@@ -10,13 +10,15 @@ import {
   type Rule,
   show,
 } from './base/options.js';
+import { showStep } from './base/step-name.js';
 import type { Chunk } from './base/values.js';
 import { decodeCall, type UnfinishedCall } from './call-list.js';
 import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
+import { NonRetryableError } from './errors.js';
 import { type ItemRange, type ListPage, type ReadListOptions, readListPage } from './list-page.js';
 import type { PortName } from './port.js';
-import { isInsideKey, type Scope, StepScope } from './scope.js';
+import { isInsideKey, outlivedFailure, type Scope, StepScope } from './scope.js';
 import type { JsonItem } from './state/json-item.js';
 import type { VersionedFields } from './state/state-type.js';
 import type { Stateful } from './stateful.js';
@@ -315,6 +317,7 @@ export function createCaller<T>(
     const request = (args: unknown[]): Request => {
       const input = encodeArgument(method, args);
       signal?.throwIfAborted();
+      throwIfBranchOfFailure(method);
       return { ...address, input };
     };
     const call = async (...args: unknown[]) => {
@@ -351,6 +354,18 @@ export function createCaller<T>(
     return [method.name, Object.assign(call, { start, attach })];
   });
   return Object.fromEntries(entries);
+}
+
+/** throwIfBranchOfFailure ends a branch that has outlived a failed method or step, because their retry makes its calls again. */
+function throwIfBranchOfFailure({ title, shared }: Method): void {
+  const failed = shared ? undefined : outlivedFailure();
+  if (!failed) return;
+  const owner = failed instanceof StepScope ? `the step ${showStep(failed.name)}` : 'a method';
+  throw new NonRetryableError(
+    `the call of ${title} has outlived ${owner}, which has failed or was cancelled, so a retry could repeat the call. ` +
+      'Wait for all branches with Promise.allSettled, start lasting background work in load, and in the job of a ' +
+      'shared queue use the handle from currentCall(), as in call.run(() => wallet.charge(900))',
+  );
 }
 
 const callCounts = new WeakMap<object, Map<string, number>>();

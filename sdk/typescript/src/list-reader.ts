@@ -20,6 +20,11 @@ export class ListReader<Item> {
     return this.view.length;
   }
 
+  /** withoutChanges returns a reader of the committed list. */
+  withoutChanges(): ListReader<Item> {
+    return new ListReader(this.scope, this.codec, this.orJson, viewOf(this.view.stored));
+  }
+
   async read(start: number, limit: number): Promise<Item[]> {
     const end = Math.min(start + limit, this.length);
     const items: string[] = [];

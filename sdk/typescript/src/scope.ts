@@ -240,6 +240,8 @@ export class Scope implements ChildCounter {
   onEnd: () => void = () => {};
   /** The number of steps with atMostOnce that the method has asked for, with inner steps. */
   atMostOnceSteps = 0;
+  /** Runs before the start of such a step is stored. If it rejects, the step throws that error, and doesn't begin. */
+  beforeAtMostOnce: (() => Promise<void>) | undefined;
   /** Runs after the method has returned, while steps can still be stored. It must not reject. */
   afterReturn: (() => Promise<void>) | undefined;
   /** The error with which the attempt fails, even if the method catches it. See `refuse`. */
@@ -261,6 +263,11 @@ export class Scope implements ChildCounter {
     let next = isHook ? randomInt(2 ** 20, 2 ** 30) : 0;
     this.takeChildIndex = () => next++;
     this.owner = task;
+  }
+
+  /** True if the method or hook has ended with an error, or has ended and its attempt was cancelled. */
+  get hasFailed(): boolean {
+    return this.hasEnded && (!this.hasReturned || !!this.task?.signal.aborted);
   }
 
   run<T>(fn: () => T): T {
@@ -299,8 +306,11 @@ export class StepScope implements ChildCounter {
   hasFailed = false;
   /** True if this execution or an earlier execution in the attempt has taken an inner step. */
   hasInnerSteps = false;
-  /** True if the function has got a refusal. Then neither its result nor its error is stored. */
-  wasRefused = false;
+  /**
+   * An error of the library that a later attempt wouldn't get, such as a refusal, or the attempt's cancellation in an inner
+   * step or a call. The step throws it even if its function catches it, and stores nothing.
+   */
+  stoppedBy: { readonly error: unknown } | undefined;
   /** True if this execution has stored or replayed an error of an inner step that isn't kept, at any depth. */
   hasInnerErrors = false;
   /** The JSON of the streamed chunks, and the size of a list with all of them. */
@@ -320,6 +330,8 @@ export class StepScope implements ChildCounter {
   onEnd: () => void = () => {};
   /** The number of inner steps with atMostOnce that this execution has asked for, at any depth. */
   atMostOnceSteps = 0;
+  /** Runs before the start of such a step is stored. If it rejects, the step throws that error, and doesn't begin. */
+  beforeAtMostOnce: (() => Promise<void>) | undefined;
   /** Runs after the function has returned, while inner steps can still be stored. It must not reject. */
   afterReturn: (() => Promise<void>) | undefined;
 
@@ -408,6 +420,16 @@ export function currentStep(): StepScope | undefined {
 export function outlivedStep(): StepScope | undefined {
   const origin = storage.getStore();
   return origin instanceof StepScope && origin.hasEnded && isTimerOrPromise() ? origin : undefined;
+}
+
+/**
+ * outlivedFailure returns the failed method, or the failed step of a running method, if the calling code is one of its timers
+ * or promises, and it has ended.
+ */
+export function outlivedFailure(): Scope | StepScope | undefined {
+  const scope = currentScope();
+  if (!scope?.hasEnded) return outlivedStep()?.chain.find((step) => step.hasEnded && step.hasFailed);
+  return !scope.isHook && scope.hasFailed && isTimerOrPromise() ? scope : undefined;
 }
 
 /** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */

@@ -140,6 +140,11 @@ export class StoredList<Item> implements AsyncIterable<Item> {
     return this.#beginRead().iterate();
   }
 
+  /** @internal Returns a reader of the list without the changes of the running method. */
+  _readCommitted(): ListReader<Item> {
+    return this.#beginRead().withoutChanges();
+  }
+
   /** @internal */
   [Symbol.iterator](): never {
     throw new TypeError("a StoredList isn't in memory; use `for await`, or await last(n) or read(start, limit)");

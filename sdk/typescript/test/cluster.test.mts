@@ -586,7 +586,7 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.deepEqual(effects, ['poll', 'card', 'wallet', 'paid', 'refund', 'poll', 'refund', 'poll', 'refund']);
   });
 
-  test('a call that is found again, and whose run is gone, has completed without a recorded result', async (t) => {
+  test('a call that is found again, and whose run is gone, has no recorded outcome', async (t) => {
     const errors: Pick<CallError, 'status' | 'code'>[] = [];
     let [isGone, charges] = [false, 0];
     // A node answers like this once the run has left its history.
@@ -625,7 +625,7 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await startWorker(t, app);
     await shops.key('k').inMethod();
     await shops.key('k').inStep();
-    assert.deepEqual([errors, charges], [Array(2).fill({ status: 'COMPLETED', code: 'limpet.not_recorded' }), 2]);
+    assert.deepEqual([errors, charges], [Array(2).fill({ status: 'FAILED', code: 'limpet.not_recorded' }), 2]);
   });
 
   test('a method that rethrows the cancellation of an earlier call fails', async (t) => {

@@ -1,9 +1,10 @@
-// The calls of a step with retry, in the executions of one attempt and after a lost worker.
+// The calls of other keys in the executions of a step with retry, and in later attempts.
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { type TestContext, test } from 'node:test';
 import { currentCall } from 'limpet';
 import { emptyEntry } from '../dist/instances/step-frame.js';
-import { currentStep, stepStatuses } from '../dist/scope.js';
+import { currentScope, currentStep, stepStatuses } from '../dist/scope.js';
 import { bank, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, settle } from './support.mjs';
 
@@ -132,4 +133,106 @@ test('an error of release 0.4.0 keeps the positions of its calls', async (t) => 
     for (let i = 0; i < 3; i++) await call.step('order', pay, { retry }).catch(ignore);
   });
   assert.deepEqual([got, receipts], [[2, 2], 2]);
+});
+
+test('a branch that has outlived a failed step makes no call, because the retry makes it', async (t) => {
+  const { run, effects, refuseOnce, callOf, wallet } = setUp(t);
+  const [mail, reserve] = [callOf('mail', () => refuseOnce('mail')), callOf('stock', settle)];
+  const order = () => Promise.all([mail(), reserve().then(wallet)]);
+  await run('k', () => retryOnce(order, () => settle().then(settle)));
+  assert.deepEqual(effects, ['mail refused', 'mail', 'wallet']);
+});
+
+for (const end of ['fails', 'loses its worker', 'returns']) {
+  test(`a branch that outlives a method that ${end} pays once, and can still call a shared method`, async (t) => {
+    const { carts, register, cluster, effects, pay, callOf, wallet } = setUp(t);
+    const [read, branches] = [callOf('status', () => pay('read'), 'peek'), [] as Promise<unknown>[]];
+    const order = register(() => {
+      const branch = settle().then(() => read().then(wallet));
+      if (branches.push(branch.catch(({ message }) => message)) > 1) return branch;
+      if (end === 'loses its worker') cluster.killWorker();
+      return end === 'fails' && fail();
+    });
+    await carts.key('k').retried(order);
+    assert.match(String(await branches[0]), end === 'returns' ? /^wallet$/ : /outlived a method.*allSettled.*load/);
+    assert.deepEqual(effects.sort(), [...branches.map(() => 'read'), 'wallet']);
+  });
+}
+
+test('an inner step whose result cannot be stored does not run again in a retry of its outer step', async (t) => {
+  const { run, cluster, effects, pay, refuseOnce, wallet } = setUp(t);
+  const card = (): unknown => pay('card') && new Response();
+  const order = () =>
+    currentCall()
+      .step('card', card)
+      .catch(wallet)
+      .then(() => refuseOnce('mail'));
+  cluster.killWorkerAfterStep('order', { stored: false });
+  await run('k', () => retryOnce(order));
+  assert.deepEqual(effects, ['card', 'wallet', 'mail refused', 'mail', 'mail']);
+});
+
+test("a step's result keeps the failure of a call that its method has started", async (t) => {
+  const { carts, register, effects, refuseOnce, wallet } = setUp(t);
+  const card = register(() => refuseOnce('card'));
+  const order = register(async () => {
+    const started = await carts.key('card').run.start(card);
+    const isDeclined = await currentCall().step('wait', () => started.result().then(ignore, () => true));
+    refuseOnce('log');
+    if (isDeclined) await wallet();
+  });
+  await carts.key('k').retried(order);
+  assert.deepEqual(effects, ['card refused', 'log refused', 'log', 'wallet']);
+});
+
+for (const hasFallback of [true, false]) {
+  test(`a continued call ${hasFallback ? "doesn't continue a call that it has cancelled before a fallback" : 'continues its cancelled call'}`, async (t) => {
+    const { run, cluster, carts, register, effects, pay, refuseOnce, callOf, wallet } = setUp(t);
+    let runs = 0;
+    const card = register((self) => (++runs === 1 ? once(self.signal, 'abort') : pay('card')));
+    const order = callOf('order', async () => {
+      const started = await carts.key('card').run.start(card);
+      await settle();
+      await started.cancel();
+      if (hasFallback) await wallet();
+      refuseOnce('mail');
+    });
+    await run('k', (self) => self.timer('t').run(register(order)));
+    await cluster.advance('1m');
+    assert.deepEqual(effects, hasFallback ? ['wallet', 'mail refused', 'mail'] : ['mail refused', 'card', 'mail']);
+  });
+}
+
+for (const method of ['run', 'peek'] as const) {
+  test(`a later attempt of ${method} sends a call that it doesn't await`, async (t) => {
+    const script = setUp(t);
+    const { cluster, effects, callOf, wallet } = script;
+    let attempts = 0;
+    await script[method]('k', async () => {
+      if (++attempts === 1) return callOf('other', ignore)().then(() => cluster.killWorker());
+      const { steps } = (currentScope() as Loose).task;
+      const { loadChildren } = steps;
+      steps.loadChildren = () => settle().then(loadChildren);
+      wallet().catch(ignore);
+    });
+    await settle().then(settle);
+    assert.deepEqual(effects, ['wallet']);
+  });
+}
+
+test('a method that fails at once after it has begun a fallback keeps the error before it', async (t) => {
+  const { carts, register, effects, refuseOnce, wallet } = setUp(t);
+  const order = register(async () => {
+    const scope: Loose = currentScope();
+    const { put } = scope.task.steps;
+    // A node ignores the request of an attempt that has ended.
+    scope.task.steps.put = (step: unknown) => settle().then(() => (scope.hasEnded ? { isStale: true } : put(step)));
+    await currentCall()
+      .step('card', () => refuseOnce('card'))
+      .catch(() => void wallet().catch(ignore));
+    refuseOnce('log');
+  });
+  await carts.key('k').retried(order);
+  await settle().then(settle);
+  assert.deepEqual(effects.sort(), ['card refused', 'log', 'log refused', 'wallet']);
 });

@@ -271,6 +271,34 @@ for (const [ending, body] of Object.entries<(paying: Promise<unknown>, signal: A
   }
 }
 
+for (const work of ['an inner step', 'a call', 'a call after the timeout']) {
+  test(`a function that swallows the timeout in ${work} leaves no result that would hide the receipt`, async (t) => {
+    t.mock.timers.enable({ apis: ['setTimeout'] });
+    const { carts, register } = scripted({});
+    const { effects, pay } = bank();
+    const answer = new Gate();
+    const charge = () => answer.opened.then(() => pay('card'));
+    const index = register(charge);
+    const card = async () => {
+      if (work === 'an inner step') return currentCall().step('pay', charge);
+      if (work !== 'a call') await answer.opened;
+      return carts.key('bank').retried(index);
+    };
+    let attempts = 0;
+    const order = async () => {
+      if (++attempts === 1) t.mock.timers.tick(1000); // so the call of the bank doesn't time out too
+      const call = currentCall();
+      return (await call.step('card', () => card().catch(() => null))) ?? call.step('wallet', () => pay('wallet'));
+    };
+    const calling = carts.key('k').retried(register(order));
+    await settle();
+    t.mock.timers.tick(59_000);
+    await settle();
+    answer.open();
+    assert.deepEqual([await calling, effects], ['card', ['card']]);
+  });
+}
+
 test("the receipt of a timer's cancelled call is kept for the next try", async () => {
   const { cluster, carts, register, run } = scripted({});
   const { effects, pay } = bank();

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { App, AppError, type CallError, type CurrentCall, currentCall, Folder, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
+import { EarlierWork } from '../dist/instances/earlier-work.js';
 import { putNote } from '../dist/instances/key-note.js';
 import { currentScope, type Scope } from '../dist/scope.js';
 import { bank, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
@@ -277,6 +278,65 @@ test('a new step that runs at most once begins as soon as a parallel branch has 
   assert.deepEqual(effects, ['old', 'asking', 'new']);
 });
 
+for (const work of ['inner step', 'call']) {
+  test(`a method that fails while its new ${work} waits for earlier work is retried, and not refused`, async (t) => {
+    t.mock.timers.enable({ apis: ['setTimeout'] });
+    const { effects, pay } = bank();
+    let attempts = 0;
+    class Order extends Stored<object> {
+      charge() {
+        pay('new');
+      }
+      async place(): Promise<void> {
+        const take = (name: string) => currentCall().step(name, () => pay(name), { atMostOnce });
+        const begin = (): Promise<unknown> =>
+          work === 'call' ? orders.key('bank').charge() : currentCall().step('outer', () => take('new'));
+        if (++attempts === 1) await take('old').then(fail);
+        await Promise.all([begin(), settle().then(() => (attempts === 2 ? fail() : take('old')))]);
+      }
+    }
+    const app = new App();
+    const orders = app.stateful(Order, { state: {}, methods: { place: { retries: 2 }, charge: { atMostOnce } } });
+    const cluster = new FakeCluster(app);
+    const placing = orders.key('k').place();
+    placing.catch(ignore);
+    for (let seconds = 0; seconds < 12; seconds++) await settle().then(() => t.mock.timers.tick(1000));
+    await placing;
+    await cluster.stop();
+    assert.deepEqual(effects, ['old', 'new']);
+  });
+}
+
+test('a new call that waits for earlier work lets the earlier calls of its key pass, which lead to that work', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { carts, register } = scripted({});
+  const { effects, pay } = bank();
+  const [check, earlier, later] = [
+    register(() => pay('check')),
+    register(() => pay('old')),
+    register(() => pay('new')),
+  ];
+  const wallet = carts.key('wallet');
+  let attempts = 0;
+  const action = register(async () => {
+    await Promise.all([++attempts > 1 && wallet.once(later), wallet.run(check).then(() => wallet.once(earlier))]);
+    if (attempts === 1) fail();
+  });
+  await afterPatience(t, carts.key('k').retried(action));
+  assert.deepEqual(effects, ['check', 'old', 'new']);
+});
+
+test('the check for unasked work takes linear time while a new step waits', async (t) => {
+  const wasAsked = t.mock.method(EarlierWork.prototype, 'wasAsked');
+  const count = 200;
+  await retried(async (call, attempt) => {
+    const waiting = attempt === 2 && call.step('new', ignore, { atMostOnce });
+    for (let i = 0; i < count; i++) await call.step(`old ${i}`, ignore, { atMostOnce });
+    return waiting || fail();
+  });
+  assert.ok(wasAsked.mock.callCount() < 10 * count, `${wasAsked.mock.callCount()}`);
+});
+
 test('work that runs at most once counts as asked for if the store has answered its outer step', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { carts, register } = scripted({});
@@ -292,6 +352,7 @@ test('work that runs at most once counts as asked for if the store has answered 
     () => failingInner().catch(ignore),
     () => currentCall().step('middle', failingInner).catch(ignore),
     () => ++executions > 1 || failingInner(),
+    () => failingInner().catch(() => currentCall().step('next', ignore)),
   ]) {
     let attempts = 0;
     const action = register(async () => {

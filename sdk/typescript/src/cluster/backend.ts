@@ -61,7 +61,7 @@ interface Trigger {
   readonly waitsSince: number | undefined;
   readonly patienceMs: number;
   /** The trigger waits for this promise in its line, so that it keeps its position. */
-  readonly ready: Promise<void> | undefined;
+  readonly ready: Promise<unknown> | undefined;
   readonly signals: readonly AbortSignal[];
 }
 
@@ -229,7 +229,9 @@ export class ClusterBackend implements Backend {
       childKey,
     });
     const child =
-      parent?.scope && ChildCall.begin(parent.scope, request, childKey as string, () => this.#isAtMostOnce(request));
+      parent?.scope && !parent.isHook
+        ? new ChildCall(parent.scope, request, childKey as string, () => this.#isAtMostOnce(request))
+        : undefined;
     const line = `${definition.name}/${key}`;
     const waitsSince = !method.shared && this.#lines.isBusy(line) ? performance.now() : undefined;
     const trigger = {
@@ -241,10 +243,11 @@ export class ClusterBackend implements Backend {
       signals: signalsOf(request),
     };
     // The answer to triggerAndWait can come late, which would delay the next trigger of the key.
-    const sending = method.shared
-      ? this.#send(trigger, isAwaited)
-      : this.#lines.run(line, (isLast) => this.#send(trigger, isAwaited && isLast));
-    return { starting: publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals)), child };
+    const send = (isLast: boolean) => this.#send(trigger, isAwaited && isLast);
+    const sendInLine = () => (child ? child.sendInLine(this.#lines, line, send) : this.#lines.run(line, send));
+    const sending = method.shared ? send(true) : sendInLine();
+    const starting = publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals));
+    return { starting: child ? child.awaitStart(starting) : starting, child };
   }
 
   /** isAtMostOnce asks the cluster, because the workers of the method can have newer options than this process. */

@@ -1,6 +1,7 @@
+import type { KeyQueue } from '../base/key-queue.js';
 import { nextTurn } from '../base/waiting.js';
 import type { Call, Request } from '../caller.js';
-import { CallError, codes } from '../errors.js';
+import { CallError } from '../errors.js';
 import { currentScope, currentStep, type Scope, type StepScope } from '../scope.js';
 import { Steps } from './steps.js';
 
@@ -8,36 +9,25 @@ const maxDescriptionLength = 300;
 
 /** ChildCall connects a method's call of another key with the method's steps. Real and fake clusters both use it. */
 export class ChildCall {
-  /** The call may start when this promise has resolved. It is undefined if there is nothing to wait for. */
-  readonly ready: Promise<void> | undefined;
+  /** The call may start when this promise has resolved. It is undefined if there is nothing to wait for. See `Steps.admitCall`. */
+  readonly ready: Promise<boolean> | undefined;
   readonly #steps: Steps;
   readonly #caller: StepScope | undefined;
   readonly #title: string;
   readonly #isShared: boolean;
-  /** True if an earlier execution of the calling step has made this call. */
-  readonly #isRepeated: boolean;
+  #hasOutcome = false;
 
-  /** begin returns undefined in a hook, whose calls no later attempt finds. isAtMostOnce asks about the called method. */
-  static begin(
-    scope: Scope,
-    request: Request,
-    childKey: string,
-    isAtMostOnce: () => Promise<boolean>,
-  ): ChildCall | undefined {
-    return scope.isHook ? undefined : new ChildCall(scope, request, childKey, isAtMostOnce);
-  }
-
-  private constructor(
+  /** The scope must not belong to a hook, whose calls no later attempt finds. isAtMostOnce asks about the called method. */
+  constructor(
     private readonly scope: Scope,
     { definition, key, method }: Request,
-    private readonly childKey: string,
+    childKey: string,
     isAtMostOnce: () => Promise<boolean>,
   ) {
     this.#steps = Steps.of(scope);
     this.#caller = currentStep();
     this.#title = `${definition.name}/${key} ${method.name}`;
     this.#isShared = method.shared;
-    this.#isRepeated = !!this.#caller && this.#steps.noteKeyOfStep(childKey);
     this.ready = this.#steps
       .admitCall(this.#caller, childKey, this.#title, isAtMostOnce)
       ?.catch(async (error: unknown) => {
@@ -47,11 +37,32 @@ export class ChildCall {
     this.ready?.catch(() => {}); // the call can wait in a line before it awaits the promise
   }
 
+  /**
+   * sendInLine is like `lines.run`, but the call of an earlier attempt doesn't wait for its turn. It can lead to the work that
+   * a new call before it waits for.
+   */
+  sendInLine<T>(lines: KeyQueue, line: string, send: (isLast: boolean) => Promise<T>): Promise<T> {
+    if (!this.ready) return lines.run(line, send);
+    let sending: Promise<T> | undefined;
+    const sendOnce = (isLast: boolean) => (sending ??= send(isLast));
+    const inLine = lines.run(line, sendOnce);
+    inLine.catch(() => {});
+    return this.ready.then((isFound) => (isFound ? sendOnce(false) : inLine));
+  }
+
+  /** awaitStart returns the result of the call's trigger. */
+  awaitStart<T>(starting: Promise<T>): Promise<T> {
+    return starting.catch((error: unknown) => {
+      this.#noteIfCancelled(this.#caller, error);
+      throw error;
+    });
+  }
+
   /** handOver returns the outcome of the call's run, and records that the calling code has got it. */
   async handOver<T>(runId: string, outcome: Promise<T>): Promise<T> {
-    const receiver = this.#findReceiver();
-    const result = await outcome.catch((error: unknown) => this.#handOverError(receiver, runId, error));
-    this.#steps.noteOutcomeOfCall(runId, this.#title);
+    const awaiter = this.#findAwaiter();
+    const result = await outcome.catch((error: unknown) => this.#handOverError(awaiter, runId, error));
+    this.#noteOutcome(runId);
     return result;
   }
 
@@ -62,36 +73,53 @@ export class ChildCall {
       runId,
       result: () => this.handOver(runId, call.result()),
       instance: () => call.instance(),
-      cancel: () => call.cancel(),
+      cancel() {
+        // The method can go on to a fallback without awaiting the result.
+        if (!child.#hasOutcome) child.#noteFailure(child.#findAwaiter(), runId, 'cancelled');
+        return call.cancel();
+      },
       async *[Symbol.asyncIterator]() {
-        const receiver = child.#findReceiver();
+        const awaiter = child.#findAwaiter();
         try {
           yield* call;
         } catch (error) {
-          child.#handOverError(receiver, runId, error);
+          child.#handOverError(awaiter, runId, error);
         }
-        child.#steps.noteOutcomeOfCall(runId, child.#title);
+        child.#noteOutcome(runId);
       },
     };
   }
 
-  /** A step can await a call that an outer function or the method has started. The failure is theirs then. */
-  #findReceiver(): StepScope | undefined {
-    if (!this.#caller || currentScope() !== this.scope) return this.#caller;
-    const current = currentStep();
-    return current?.chain.includes(this.#caller) ? this.#caller : current;
+  /** findAwaiter returns the step whose function asks for the call's outcome, or undefined for the method. */
+  #findAwaiter(): StepScope | undefined {
+    return currentScope() === this.scope ? currentStep() : this.#caller;
   }
 
-  #handOverError(receiver: StepScope | undefined, runId: string, error: unknown): never {
+  #handOverError(awaiter: StepScope | undefined, runId: string, error: unknown): never {
+    this.#noteIfCancelled(awaiter, error);
     if (!(error instanceof CallError) || error.runId !== runId) throw error;
-    this.#steps.noteOutcomeOfCall(runId, this.#title);
+    this.#noteOutcome(runId);
     if (error.hasCompleted) throw error;
-    if (error.code === codes.notRecorded && this.#steps.isFoundUnfailed(this.childKey, runId, this.#isRepeated)) {
-      throw new CallError(runId, 'COMPLETED' as CallError['status'], error.reason, error.code);
-    }
-    const reason = (error.reason || 'cancelled').slice(0, maxDescriptionLength).replaceAll('\0', '\\0');
-    this.#steps.noteFailedCall(receiver, runId, `${this.#title}: ${reason}`);
-    if (receiver?.id === this.#caller?.id && !this.#isShared) receiver?.counts.failedRuns.add(runId);
+    this.#noteFailure(awaiter, runId, error.reason || 'cancelled');
     throw error;
+  }
+
+  #noteOutcome(runId: string): void {
+    this.#hasOutcome = true;
+    this.#steps.noteOutcomeOfCall(runId, this.#title);
+  }
+
+  #noteFailure(awaiter: StepScope | undefined, runId: string, reason: string): void {
+    const caller = this.#caller;
+    // A step can await a call that an outer function or the method has started. The failure is theirs then.
+    const receiver = !caller || awaiter?.chain.includes(caller) ? caller : awaiter;
+    const shown = reason.slice(0, maxDescriptionLength).replaceAll('\0', '\\0');
+    this.#steps.noteFailedCall(receiver, awaiter, runId, `${this.#title}: ${shown}`);
+    if (receiver?.id === caller?.id && !this.#isShared) receiver?.counts.failedRuns.add(runId);
+  }
+
+  /** noteIfCancelled must precede an error for a step. The call can still take effect after the attempt has stopped waiting. */
+  #noteIfCancelled(step: StepScope | undefined, error: unknown): void {
+    if (step && this.#steps.task.signal.aborted) step.stoppedBy ??= { error };
   }
 }

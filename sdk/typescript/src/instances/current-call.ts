@@ -110,7 +110,7 @@ function createHandle(place: Scope | StepScope, scope: Scope, { callId, runId, u
         );
       }
       // The job would call other keys as an ordinary caller, and the job of the next attempt would call them again.
-      if (scope.hasEnded && (!scope.hasReturned || scope.task?.signal.aborted)) {
+      if (scope.hasFailed) {
         throw new NonRetryableError("run doesn't call its function, because the attempt has failed or was cancelled");
       }
       // The job would call other keys as the method, and the step's next execution would call them again.

@@ -25,7 +25,7 @@ export class EarlierWork {
   readonly #answered = new Set<string>();
   #steps: readonly MethodStep[] = [];
   #stepsById: Map<string, StepName> | undefined;
-  /** The work that runs at most once, and that the attempt hadn't asked for at the latest check. */
+  /** The work that runs at most once. hasUnasked removes entries from the end until it finds an unasked one. */
   #unaskedSteps: StepName[] = [];
   #unaskedCalls: ChildKeyInfo[] = [];
   readonly #waiters = new Set<() => void>();
@@ -34,7 +34,7 @@ export class EarlierWork {
 
   setSteps(steps: readonly MethodStep[]): void {
     this.#steps = steps;
-    this.#unaskedSteps = steps.filter(isAtMostOnce);
+    this.#unaskedSteps = steps.filter(isAtMostOnce).reverse();
   }
 
   setCalls(calls: readonly ChildKeyInfo[]): void {
@@ -64,10 +64,10 @@ export class EarlierWork {
 
   /** True while the attempt hasn't asked for all earlier work that runs at most once. */
   get hasUnasked(): boolean {
-    if (this.#unaskedSteps.length === 0 && this.#unaskedCalls.length === 0) return false;
-    this.#unaskedSteps = this.#unaskedSteps.filter((step) => !this.wasAsked(step));
-    this.#unaskedCalls = this.#unaskedCalls.filter(({ key }) => !this.#wasCallAsked(key));
-    return this.#unaskedSteps.length > 0 || this.#unaskedCalls.length > 0;
+    const [steps, calls] = [this.#unaskedSteps, this.#unaskedCalls];
+    while (steps.length > 0 && this.wasAsked(steps.at(-1) as StepName)) steps.pop();
+    while (calls.length > 0 && this.#wasCallAsked((calls.at(-1) as ChildKeyInfo).key)) calls.pop();
+    return steps.length > 0 || calls.length > 0;
   }
 
   /** awaitAsking waits until nothing is unasked. If the time ends first, it returns the refusal for the work `title`. */
@@ -82,7 +82,7 @@ export class EarlierWork {
       this.#waiters.delete(wake),
     );
     if (!this.hasUnasked) return undefined;
-    const [step, call] = [this.#unaskedSteps[0], this.#unaskedCalls[0] as ChildKeyInfo];
+    const [step, call] = [this.#unaskedSteps.at(-1), this.#unaskedCalls.at(-1) as ChildKeyInfo];
     const earlier = step ? titleOfStep(step.name) : `a call of ${call.workflow} (run ${call.runId})`;
     return (
       `${title} runs at most once, and can't begin: an earlier attempt has begun ${earlier}, which also runs at most ` +

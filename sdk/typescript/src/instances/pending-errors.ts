@@ -17,8 +17,10 @@ interface Pending {
 
 interface FailedCall {
   readonly entry: MethodStep;
-  /** The frame of the method or the execution that has got the failure. */
+  /** The frame of the method or the execution to which the failure belongs. */
   readonly receiver: StepFrame;
+  /** The steps inside that frame whose functions have got the failure. */
+  readonly awaiters: readonly StepScope[];
 }
 
 /**
@@ -60,9 +62,11 @@ export class PendingErrors {
     else pending.errors.push(error);
   }
 
-  addFailedCall(receiver: StepFrame, runId: string, description: string): void {
+  /** addFailedCall takes the failure of a call. `awaiter` is the step whose function has got it, if any. */
+  addFailedCall(receiver: StepFrame, awaiter: StepScope | undefined, runId: string, description: string): void {
     if (receiver.outer?.hasEnded) return;
-    this.#failedCalls.add({ entry: entryOfCall(runId, stepStatuses.callFailed, description), receiver });
+    const awaiters = awaiter?.chain.filter((step) => !receiver.outer?.chain.includes(step)) ?? [];
+    this.#failedCalls.add({ entry: entryOfCall(runId, stepStatuses.callFailed, description), receiver, awaiters });
   }
 
   /** retryCalls must precede each execution of a step's function. A node ignores a call whose failure is stored. */
@@ -89,14 +93,9 @@ export class PendingErrors {
    */
   storeBefore(caller: StepScope | undefined, name?: string): Promise<void> | undefined {
     for (const call of this.#failedCalls) {
-      const { entry, receiver } = call;
       // A step that has ended has either handled the failure, or turned it into its own error.
-      const isNeeded = !receiver.outer?.hasEnded;
-      if (isNeeded && hasGivenUp(receiver, caller)) continue;
-      this.#failedCalls.delete(call);
-      if (!isNeeded) continue;
-      receiver.outer?.counts.failedRuns.delete(entry.name);
-      this.#write([entry]);
+      if (call.receiver.outer?.hasEnded) this.#failedCalls.delete(call);
+      else if (!hasGivenUp(call.receiver, caller)) this.#storeCall(call);
     }
     for (const pending of this.#byName.values()) {
       const { failed, use } = pending;
@@ -107,26 +106,30 @@ export class PendingErrors {
   }
 
   /**
-   * storeCallers must precede the outcome of an outer step. It stores an error for each failed inner step that has made calls,
-   * so that a later attempt knows that those calls belong to the outer step.
+   * storeBeforeOutcome must precede the outcome of a step. Its result is like that of storeBefore. It stores:
+   *
+   * - The failures that the step has got of calls that code outside of it has made. A retry would continue these calls.
+   * - A kept error for each failed inner step that has made calls. A later attempt then knows that those calls belong to the step.
    */
-  storeCallers(outer: Position): Promise<void> | undefined {
-    for (const position of outer.inner.values()) {
-      if (position.outcome || !position.encodeCounts()) continue;
-      const pending = this.#byName.get(position.name);
-      if (pending?.use.position === position) {
-        for (const error of pending.errors) error.isKept = true;
-        this.#store(pending);
-      } else if (position.latestError) {
-        this.#write([{ ...position.latestError, isKept: true }]);
-      }
+  storeBeforeOutcome(running: StepScope, { inner }: Position, nextOrder: () => number): Promise<void> | undefined {
+    for (const call of this.#failedCalls) if (call.awaiters.includes(running)) this.#storeCall(call);
+    // The error of a failed function names its inner steps itself.
+    for (const position of running.hasFailed ? [] : inner.values()) {
+      if (position.outcome || !position.latestError || !position.encodeCounts()) continue;
+      // An entry that is already stored can't become kept, so this one gets another number.
+      this.#write([{ ...position.latestError, isKept: true, order: nextOrder() }]);
     }
     return this.#storing;
   }
 
+  #storeCall(call: FailedCall): void {
+    this.#failedCalls.delete(call);
+    call.receiver.outer?.counts.failedRuns.delete(call.entry.name);
+    this.#write([call.entry]);
+  }
+
   #store({ errors, use: { frame, position }, failed, problem }: Pending): void {
     this.#byName.delete(failed.name);
-    position.latestError = undefined;
     if (problem) {
       this.#refuse(new StateError(`can't store the error of ${titleOfStep(failed.name)}: ${problem}`));
       return;

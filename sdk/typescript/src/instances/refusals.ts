@@ -19,6 +19,7 @@ export function throwIfRefused(place: Scope | StepScope): void {
 }
 
 function handOverRefusal(place: Scope | StepScope): unknown {
-  if (place instanceof StepScope) for (const step of place.chain) step.wasRefused = true;
-  return scopeOf(place).refusal?.error;
+  const { refusal } = scopeOf(place);
+  if (place instanceof StepScope) for (const step of place.chain) step.stoppedBy = refusal;
+  return refusal?.error;
 }

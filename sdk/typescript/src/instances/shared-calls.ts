@@ -11,6 +11,7 @@ import { checkTextEnd, type Stateful } from '../stateful.js';
 import { parseArgument } from '../validation.js';
 import type { Entry } from './entries.js';
 import { throwIfRefused } from './refusals.js';
+import { stepsOf } from './steps.js';
 
 /** Running shared calls have this time to return before their instance is closed. */
 export const sharedGraceMs = 5000;
@@ -126,7 +127,10 @@ export class SharedCalls {
     task.times?.begin('method');
     const running = run();
     entry.folder?.keepFor(running);
-    const result = await this.#awaitOrAbandon(running, method, task).finally(() => throwIfRefused(scope));
+    const result = await this.#awaitOrAbandon(running, method, task).finally(async () => {
+      await stepsOf(scope)?.waitForRunning(); // for calls of other keys that the method hasn't awaited
+      throwIfRefused(scope);
+    });
     scope.hasReturned = true;
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();

@@ -34,7 +34,7 @@ export class Position implements StepName {
   outcome: MethodStep | undefined;
   /** The stored errors that stay for good. Each execution of the outer function gets them again, before the outcome. */
   readonly keptErrors: MethodStep[] = [];
-  /** The error of the latest execution, until it is stored. */
+  /** The latest error, unless it is stored for good. */
   latestError: MethodStep | undefined;
   /** The inner steps of all executions of the function, until this step has an outcome. */
   readonly inner = new Map<string, Position>();
@@ -110,7 +110,9 @@ export class StepFrame {
   readonly #failures = new Map<string, Failure>();
   /** The kept errors that this execution has got. */
   readonly #givenErrors = new Set<MethodStep>();
-  #onLastUseEnded: (() => void) | undefined;
+  /** The number of calls of other keys that can't be sent yet. */
+  #waitingCalls = 0;
+  #onIdle: (() => void) | undefined;
 
   constructor(
     readonly place: Scope | StepScope,
@@ -118,6 +120,11 @@ export class StepFrame {
   ) {
     this.outer = place instanceof StepScope ? place : undefined;
     this.scope = place instanceof StepScope ? place.scope : place;
+  }
+
+  /** The executions of the outer steps, the innermost first, and then the method. */
+  get places(): (Scope | StepScope)[] {
+    return [...(this.outer?.chain ?? []), this.scope];
   }
 
   /** True once the method or any of the outer functions has ended. */
@@ -174,6 +181,7 @@ export class StepFrame {
 
   /** noteStoredError records a stored error that this execution has got. */
   noteStoredError(position: Position, error: MethodStep): void {
+    position.latestError = error.isKept ? undefined : error;
     if (!error.isKept) {
       this.outer?.noteInnerError();
       return;
@@ -191,7 +199,20 @@ export class StepFrame {
       if (!this.outer) this.positions.delete(keyOf(position));
     }
     this.#uses.delete(position.name);
-    if (this.#uses.size === 0) this.#onLastUseEnded?.();
+    if (this.#isIdle) this.#onIdle?.();
+  }
+
+  /** trackCall makes the end of the frame wait until a call can be sent, because its code needn't await the call. */
+  trackCall<T>(admission: Promise<T>): Promise<T> {
+    this.#waitingCalls++;
+    return admission.finally(() => {
+      this.#waitingCalls--;
+      if (this.#isIdle) this.#onIdle?.();
+    });
+  }
+
+  get #isIdle(): boolean {
+    return this.#uses.size === 0 && this.#waitingCalls === 0;
   }
 
   /**
@@ -209,7 +230,7 @@ export class StepFrame {
    */
   finish(): Promise<void> | undefined {
     this.#hasReturned = true;
-    if (this.#uses.size === 0 && !this.#findLeftLoop()) return undefined;
+    if (this.#isIdle && !this.#findLeftLoop()) return undefined;
     const wait = async () => {
       await this.#awaitUses();
       const outliving = this.unsettled;
@@ -227,11 +248,11 @@ export class StepFrame {
   }
 
   #awaitUses(): Promise<unknown> | undefined {
-    if (this.#uses.size === 0) return undefined;
+    if (this.#isIdle) return undefined;
     return within(
       graceMs,
       new Promise<void>((resolve) => {
-        this.#onLastUseEnded = resolve;
+        this.#onIdle = resolve;
       }),
     );
   }

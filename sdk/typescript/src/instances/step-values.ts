@@ -60,7 +60,7 @@ export function outcomeOf(stored: MethodStep, scope: Scope): unknown {
   }
   const error = decodeError(stored);
   if (stored.status === stepStatuses.unstorable) {
-    const problem = `${messageOf(error)}. This error is from an earlier attempt, in which the function has returned`;
+    const problem = `${messageOf(error)}. This error is from an earlier attempt or execution, in which the function has returned`;
     const code = error instanceof StateError ? error.code : undefined;
     throw new StateError(`${problem}. ${adviseToForget(stored, scope)}`, code);
   }

@@ -81,7 +81,10 @@ export function takeStep(
     .take(frame, storedNameAt(place, name), { fn: ({ id }) => fn({ id }), atMostOnce, retry, independent, items })
     .catch(async (error: unknown) => {
       if (!frame.refusesSteps && !frame.scope.refusal) throw error;
-      if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
+      if (steps.task.signal.aborted) {
+        tasksWithCancelledSteps.add(steps.task);
+        if (frame.outer) frame.outer.stoppedBy ??= { error };
+      }
       result.catch(() => {}); // the method may never await this step
       await nextTurn(); // a loop that swallows the cancellation or the refusal must not block the worker
       throw error;

@@ -1,7 +1,7 @@
 import { stackOf } from '../base/stack.js';
 import { ownNameOf, showStep } from '../base/step-name.js';
 import { within } from '../base/waiting.js';
-import { AppError, codes, isError, reasonOf, StateError, StepInterrupted } from '../errors.js';
+import { AppError, codes, isError, NonRetryableError, reasonOf, StateError, StepInterrupted } from '../errors.js';
 import { type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
 import { itemsOf } from '../state/json.js';
 import { maxStepErrorBytes, maxSteps, maxStepValueBytes, maxUnusedSteps } from '../state/limits.js';
@@ -87,7 +87,7 @@ type Ending = { value: unknown } | { error: unknown };
  *     STARTED                throws StepInterrupted
  *     DONE or FAILED         streams the stored chunks, and returns the value or throws the error
  *     RAISED or UNSTORABLE   throws the error once, or if it is kept, once in each execution of the outer function. The
- *                            step keeps its count and its ID.
+ *                            step keeps its count and its ID. UNSTORABLE is always kept, because its function has returned.
  *
  * StepOrder decides when the method gets each result. The method, and each execution of a step's function, has a StepFrame
  * that counts its steps. Apart from its frame and its longer name, an inner step is like any other.
@@ -110,9 +110,6 @@ export class Steps {
   /** The calls of earlier attempts by their child keys, and the IDs of their runs. */
   readonly #earlierCalls = new Map<string, ChildKeyInfo>();
   readonly #earlierRuns = new Set<string>();
-  /** The child keys of the calls that steps have made in this attempt, and the runs whose failures it has got. */
-  readonly #keysOfSteps = new Set<string>();
-  readonly #failedRuns = new Set<string>();
   #loadingCalls: Promise<void> | undefined;
   #loggedErrors = 0;
   #lastOrder = 0;
@@ -156,7 +153,7 @@ export class Steps {
     const use = frame.beginUse(name, body.retry);
     const { position } = use;
     this.#uses++;
-    if (body.atMostOnce) for (const place of [this.scope, ...(frame.outer?.chain ?? [])]) place.atMostOnceSteps++;
+    if (body.atMostOnce) for (const place of frame.places) place.atMostOnceSteps++;
     this.#earlierWork.noteStep(position);
     let ending: Ending;
     let stored: MethodStep | undefined;
@@ -204,52 +201,58 @@ export class Steps {
 
   /**
    * admitCall must precede each call of another key. `caller` is the step whose function makes the call. The result is undefined
-   * if the call can start at once. It rejects if the call must not start.
+   * if the call can start at once. It rejects if the call must not start, and is true if an earlier attempt has made it.
    */
   admitCall(
     caller: StepScope | undefined,
     childKey: string,
     title: string,
     isAtMostOnce: () => Promise<boolean>,
-  ): Promise<void> | undefined {
+  ): Promise<boolean> | undefined {
     const { scope, task } = this;
     const storing = scope.refusal ? undefined : this.#pending.storeBefore(caller);
     if (!storing && !scope.refusal && !task.hasSteps && !task.hasChildren) return undefined;
     if (task.hasChildren) this.#earlierWork.noteCall(childKey);
+    const frame = this.frameAt(caller ?? scope);
     const admit = async () => {
       await Promise.all([storing, task.hasSteps && this.#loadOnce(), this.#loadCallsOnce()]);
-      throwIfRefused(caller ?? scope);
+      throwIfRefused(frame.place);
+      if (storing) frame.throwIfOver(); // the errors may not be stored then
       const isNew = this.#earlierCalls.get(childKey)?.isContinued !== false;
       if (isNew && this.#earlierWork.hasUnasked && (await isAtMostOnce())) {
-        const problem = await this.#earlierWork.awaitAsking(`the call ${title}`);
-        if (problem) refuse(caller ?? scope, problem);
+        await this.#awaitAsking(frame, `the call ${title}`);
       }
-      throwIfRefused(caller ?? scope);
+      throwIfRefused(frame.place);
+      return !isNew;
     };
-    return admit();
+    return frame.trackCall(admit());
   }
 
-  /** noteKeyOfStep records the child key of a step's call, and reports whether an earlier execution has used it. */
-  noteKeyOfStep(childKey: string): boolean {
-    const isRepeated = this.#keysOfSteps.has(childKey);
-    this.#keysOfSteps.add(childKey);
-    return isRepeated;
-  }
-
-  /** isFoundUnfailed reports whether an earlier attempt or execution has made a call, and it isn't known to have failed. */
-  isFoundUnfailed(childKey: string, runId: string, isRepeated: boolean): boolean {
-    const earlier = this.#earlierCalls.get(childKey);
-    return (earlier ? !earlier.isContinued : isRepeated) && !this.#failedRuns.has(runId);
+  /** awaitAsking must precede new work that runs at most once. It refuses that work if earlier work stays unasked. */
+  async #awaitAsking(frame: StepFrame, title: string): Promise<void> {
+    const problem = await this.#earlierWork.awaitAsking(title);
+    if (!problem) return;
+    frame.throwIfOver();
+    const failed = frame.places.findIndex((place) => this.frameAt(place).hasFailed);
+    if (failed < 0) refuse(frame.place, problem);
+    // Code that has failed asks for nothing more, but its retry can.
+    const error = new NonRetryableError(`${title} doesn't begin, because its method or an outer step has failed`);
+    for (const step of frame.outer?.chain.slice(0, failed) ?? []) step.stoppedBy ??= { error };
+    throw error;
   }
 
   noteOutcomeOfCall(runId: string, title: string): void {
     if (this.#earlierRuns.has(runId)) this.#answers.noteCall(runId, title);
   }
 
-  /** noteFailedCall records that a step, or else the method, has got the failure of a call. */
-  noteFailedCall(receiver: StepScope | undefined, runId: string, description: string): void {
-    this.#failedRuns.add(runId);
-    this.#pending.addFailedCall(this.frameAt(receiver ?? this.scope), runId, description);
+  /** noteFailedCall records the failure of a call for the step `receiver`, or else the method. The step `awaiter` has got it. */
+  noteFailedCall(
+    receiver: StepScope | undefined,
+    awaiter: StepScope | undefined,
+    runId: string,
+    description: string,
+  ): void {
+    this.#pending.addFailedCall(this.frameAt(receiver ?? this.scope), awaiter, runId, description);
   }
 
   /** waitForRunning must follow a failure or a cancellation of the method. See `StepFrame.waitForRunning`. */
@@ -401,13 +404,13 @@ export class Steps {
     this.#pending.retryCalls(position);
     const storing = this.#pending.storeBefore(frame.outer, name);
     if (storing) await storing;
-    if (atMostOnce && (this.task.hasChildren || this.#earlierWork.hasUnasked)) {
-      await this.#loadCallsOnce();
-      const problem = await this.#earlierWork.awaitAsking(titleOfStep(name));
-      frame.throwIfRefusing();
-      if (problem) refuse(frame.place, problem);
+    if (atMostOnce) {
+      if (this.task.hasChildren) await this.#loadCallsOnce();
+      if (this.#earlierWork.hasUnasked) await this.#awaitAsking(frame, titleOfStep(name));
+      for (const { beforeAtMostOnce } of frame.places) if (beforeAtMostOnce) await beforeAtMostOnce();
+    } else if (performance.now() - this.#confirmedAt > confirmedMs) {
+      await this.#confirm();
     }
-    if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
     frame.throwIfRefusing(); // it can have failed while this step was waiting for a node
     if (this.#size >= maxSteps) {
       const message = `${titleOfStep(name)} would exceed the limit of ${maxSteps} steps in a call`;
@@ -437,8 +440,8 @@ export class Steps {
       const began = performance.now();
       const fn = items ? () => items.collect(body.fn(running), () => frame.throwIfOver()) : () => body.fn(running);
       const ending = await this.#execute(running, position, fn);
-      if (running.wasRefused || ('error' in ending && ending.error === this.scope.refusal?.error))
-        throwIfRefused(frame.place);
+      if (running.stoppedBy) throw running.stoppedBy.error;
+      if ('error' in ending && ending.error === this.scope.refusal?.error) throwIfRefused(frame.place);
       const ended = { ...empty, durationUs: Math.round((performance.now() - began) * 1000), order: ++this.#lastOrder };
       use.slot = this.#order.reserve(ended.order);
       const execution = { use, running, body, ending, ended };
@@ -468,11 +471,7 @@ export class Steps {
     }
     this.#running.delete(running);
     running.end();
-    if (position.inner.size > 0) {
-      const storing = !running.hasFailed && !running.wasRefused && this.#pending.storeCallers(position);
-      this.#pending.dropInside(running.innerPrefix);
-      if (storing) await storing;
-    }
+    if (position.inner.size > 0) this.#pending.dropInside(running.innerPrefix);
     return ending;
   }
 
@@ -493,8 +492,9 @@ export class Steps {
     } catch (error) {
       if (use.hasOutcome || !(error instanceof StateError)) throw error;
       const encoded = encodeError(error, use.position.encodeCounts());
-      running.outer?.noteInnerError();
-      await this.#putError({ ...ended, ...encoded, status: stepStatuses.unstorable }).catch((problem: unknown) => {
+      const entry = { ...ended, ...encoded, status: stepStatuses.unstorable, isKept: true };
+      use.frame.noteStoredError(use.position, entry);
+      await this.#putError(entry).catch((problem: unknown) => {
         if (use.frame.isOver) throw error;
         this.scope.refusal ??= { error: problem instanceof StateError ? limitErrorOf(problem.message) : problem };
         throwIfRefused(use.frame.place);
@@ -522,6 +522,8 @@ export class Steps {
       room - Buffer.byteLength(content.value) - Buffer.byteLength(content.error),
     );
     const outcome = { ...ended, ...content, streamed };
+    const storing = this.#pending.storeBeforeOutcome(running, position, () => ++this.#lastOrder);
+    if (storing) await storing;
     const { earlier = outcome } = await this.#ask(() => this.#store.put(outcome)).catch(async (error: unknown) => {
       // The cancellation can also arrive during the write.
       const isLate = outcome.status === stepStatuses.done && this.task.signal.aborted && !frame.hasEnded;

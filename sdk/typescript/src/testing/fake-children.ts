@@ -25,7 +25,7 @@ interface Child {
  *   failure if the method has gone on after it.
  * - The failed call of a method with atMostOnce starts anew instead, unless that could repeat work that must run at most once.
  * - The same applies within an attempt to the failed call of a step that is retried.
- * - A timer's next try is like a retry, but a cancelled call counts as failed, and calls of shared methods start anew.
+ * - In a timer's next try and in a continued call, a cancelled call counts as failed. A timer calls shared methods anew.
  */
 export class FakeChildren {
   /** By the ID of the calling call, and by the child key. */
@@ -60,31 +60,31 @@ export class FakeChildren {
     const key = nextChildKey(step ?? scope, { ...request, input: sortMembers(request.input) });
     const children = this.#children.get(parent.callId) ?? new Map<string, Child>();
     this.#children.set(parent.callId, children);
-    const link = ChildCall.begin(scope, request, key, async () => request.method.atMostOnce);
+    const link = new ChildCall(scope, request, key, async () => request.method.atMostOnce);
     const trigger = () => {
       scope.task?.signal.throwIfAborted();
       let child = children.get(key);
       if (!child || child.isContinued) {
-        if (child) this.beginRetry(child.call, false);
+        if (child) this.beginRetry(child.call, true);
         const call = start(child ? { ...request, callId: child.call.callId } : request);
         child = { call, steps: step?.chain ?? [], isContinued: false };
         children.set(key, child);
       }
       parent.children.add(child.call);
-      return link ? link.follow(child.call) : child.call;
+      return link.follow(child.call);
     };
     const line = `${parent.runId} ${request.definition.name}/${request.key}`;
-    if (!link?.ready && !this.#lines.isBusy(line)) return trigger();
-    return this.#lines.run(line, async () => {
-      await link?.ready;
+    const send = async () => {
+      if (link.ready) await link.ready;
       return trigger();
-    });
+    };
+    return link.awaitStart(link.ready || this.#lines.isBusy(line) ? link.sendInLine(this.#lines, line, send) : send());
   }
 
-  /** beginRetry must precede the attempt that follows a failed attempt, and each try of a timer. */
-  beginRetry(parent: FakeCall, isTimer = !!parent.request.isTimer): void {
+  /** beginRetry must precede the attempt that follows a failed attempt, and each new run that takes over the calls of `parent`. */
+  beginRetry(parent: FakeCall, isNewRun = !!parent.request.isTimer): void {
     for (const [key, child] of this.#children.get(parent.callId) ?? [])
-      this.#releaseIfFailed(parent, key, child, isTimer);
+      this.#releaseIfFailed(parent, key, child, isNewRun);
   }
 
   /** retryCall is like beginRetry for one call, whose step the running attempt retries. */

@@ -139,11 +139,7 @@ export class FakeSteps {
     const refuse = (problem: string) =>
       new StateError(`can't store ${titleOfEntry(step)}: ${problem}`, codes.stateLimit);
     if (isOrdinaryError(step) || step.status === stepStatuses.callFailed) {
-      const same = call.errors.find((error) => keyOf(error) === keyOf(step) && error.order === step.order);
-      if (same) {
-        same.isKept &&= step.isKept;
-        return;
-      }
+      if (call.errors.some((error) => error.order === step.order && keyOf(error) === keyOf(step))) return;
       const bytes = call.errors.reduce((sum, error) => sum + sizeOf(error), sizeOf(step));
       if (call.errors.length >= maxStepErrors || bytes > maxStepErrorBytes) {
         throw refuse(`a call can store ${maxStepErrors} errors of steps, with ${maxStepErrorBytes} bytes together`);
