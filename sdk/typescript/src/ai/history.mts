@@ -9,8 +9,8 @@ import { ownScopeOf, requireMethod } from '../stored.js';
 import { instanceOfList, StoredList } from '../stored-list.js';
 import { Answer } from './answer.mjs';
 import { type AgentSettings, checkSettings } from './durable.mjs';
-import { foldRecords, noteContinuedTurn, noteNewTurn, type Tail } from './interrupted-turns.mjs';
-import { Note, type TurnRecord } from './note.mjs';
+import { foldRecords, markOf, noteContinuedTurn, noteNewTurn, type Tail } from './interrupted-turns.mjs';
+import { Note, type NotePlace, type TurnRecord } from './note.mjs';
 import { awaitsApproval, decline, declineAbandonedCalls, findOpenCalls } from './open-calls.mjs';
 import { Owner, Run } from './owner.mjs';
 import { answerTooLarge, Room, storedSize } from './room.mjs';
@@ -156,6 +156,16 @@ export class History extends StoredList<Turn> {
     return this.#notedScope ? this.#tail().then(() => super.pop()) : super.pop();
   }
 
+  override truncate(length: number): void {
+    super.truncate(length);
+    const scope = this.#notedScope;
+    if (!scope) return;
+    // The interrupted turns may not be in the list yet. The commit must delete their note, also if the list hasn't changed.
+    const [note, name] = [Note.of(scope), this.#name];
+    note.maxLengths.set(name, Math.min(length, note.maxLengths.get(name) ?? length));
+    Owner.of(scope).turnSavers.set(note, () => scope.run(async () => void (await this.#tail())));
+  }
+
   /** @internal Returns the number of turns with the interrupted ones. In a method, it stores these turns first. */
   async _length(): Promise<number> {
     const { start, turns } = await this.#tail();
@@ -167,12 +177,11 @@ export class History extends StoredList<Turn> {
     const [{ scope }, name] = [run.owner, this.#name];
     const changes = (scope.state as KeyState).changeLists();
     run.room = new Room(turn, !!previous, (bytes) => changes.checkRoom(name, bytes));
-    const note = Note.of(scope);
     if (previous) {
       const last = unpackTurn(previous);
-      run.note = noteContinuedTurn(note, name, position, last, turn.messages.slice(last.messages.length));
+      run.note = noteContinuedTurn(this.#placeIn(scope), position, last, turn.messages.slice(last.messages.length));
     } else if (base !== undefined) {
-      run.note = noteNewTurn(note, name, base, position, turn);
+      run.note = noteNewTurn(this.#placeIn(scope), base, position, turn);
     }
   }
 
@@ -195,52 +204,71 @@ export class History extends StoredList<Turn> {
       // The call that is running will store its turn itself.
       const running = bindingOf(instance).scope?.task;
       const records = Note.of(scope).interrupted.filter(({ callId }) => callId !== (running?.callId ?? running?.runId));
-      const tail = this.#sharedTails.get(scope) ?? this.#fold(records);
+      const tail = this.#sharedTails.get(scope) ?? this.#foldInterrupted(scope, records);
       this.#sharedTails.set(scope, tail);
       return tail;
     }
     if (scope) {
       const note = Note.of(scope);
-      if (!note.folding && !canChange(instance)) return this.#fold(note.interrupted);
-      note.folding ??= this.#storeInterrupted(note);
+      if (!note.folding && !canChange(instance)) return this.#foldInterrupted(scope, note.interrupted);
+      note.folding ??= this.#storeInterrupted(scope);
       await note.folding;
     }
     return { start: this.length, turns: [] };
   }
 
-  async #fold(records: readonly TurnRecord[]): Promise<Tail> {
-    const own = records.filter(({ list }) => list === this.#name);
+  #placeIn(scope: Scope): NotePlace {
+    const committed = scope.run(() => this._readCommitted());
+    const { length } = committed;
+    const readOrigin = async () => markOf(length, (await committed.read(Math.max(0, length - 1), 1))[0]);
+    return { note: Note.of(scope), list: this.#name, readOrigin };
+  }
+
+  /** foldInterrupted skips outdated records, so a record is never applied twice. */
+  async #foldInterrupted(scope: Scope, records: readonly TurnRecord[]): Promise<Tail> {
+    const { note, list, readOrigin } = this.#placeIn(scope);
+    const own = records.filter((record) => record.list === list);
+    if (own.length === 0) return { start: this.length, turns: [] };
+    const origin = await readOrigin();
+    const { start, turns } = await this.#fold(() => own.filter((record) => record.origin === origin));
+    return { start, turns: turns.slice(0, Math.max(0, (note.maxLengths.get(list) ?? Infinity) - start)) };
+  }
+
+  /** fold applies the records that `select` returns for the mark of the history. */
+  async #fold(select: (mark: string) => TurnRecord[]): Promise<Tail> {
     const { length } = this;
-    const [last] = own.length > 0 ? await super.last(1) : [];
-    return foldRecords(own, length, last && unpackTurn(last));
+    const [last] = await super.last(1);
+    return foldRecords(select(markOf(length, last)), length, last && unpackTurn(last));
   }
 
   /** storeInterrupted handles all histories of the key, because this call's commit deletes the whole note. */
-  async #storeInterrupted(note: Note): Promise<void> {
+  async #storeInterrupted(scope: Scope): Promise<void> {
+    const note = Note.of(scope);
     if (note.interrupted.length === 0) return;
     for (const name of new Set(note.interrupted.map(({ list }) => list))) {
       const history: unknown = Reflect.get(this.#instance, name);
-      if (history instanceof History) await history.#storeRecords(note.interrupted);
+      if (history instanceof History) history.#store(await history.#foldInterrupted(scope, note.interrupted));
     }
     await note.save();
   }
 
-  async #storeRecords(records: readonly TurnRecord[]): Promise<void> {
-    const { start, turns } = await this.#fold(records);
-    if (turns.length > 0) this.truncate(start);
+  #store({ start, turns }: Tail): void {
+    if (turns.length > 0) super.truncate(start);
     for (const turn of turns) appendTurn(this, turn, storedSize(turn) > maxInterruptedBytes);
   }
 
   /** watchApprovals lets an agent with `durable` note the tools that the last turn waits for. */
   #watchApprovals(scope: Scope, stored: Turn | undefined): void {
     const last = stored && unpackTurn(stored);
-    const waiting = findOpenCalls(last?.messages ?? []).filter(awaitsApproval);
+    // The method can have added the approval to the turn before it runs the agent.
+    const waiting = findOpenCalls(last?.messages ?? []).filter(({ approvalId }) => approvalId !== undefined);
     if (!last || waiting.length === 0) return;
-    const [owner, note] = [Owner.of(scope), Note.of(scope)];
-    const turnNote = noteContinuedTurn(note, this.#name, this.length - 1, last, []);
+    const [owner, place] = [Owner.of(scope), this.#placeIn(scope)];
+    const turnNote = noteContinuedTurn(place, this.length - 1, last, []);
     for (const { approvalId } of waiting) owner.waitingTurns.set(approvalId as string, turnNote);
     // A method that catches the agent's error returns without adding the turn, and its commit deletes the note.
-    owner.turnSavers.set(this, () => scope.run(() => this.#storeRecords(note.own)));
+    const select = (mark: string) => place.note.own.filter(({ list, base }) => list === place.list && base === mark);
+    owner.turnSavers.set(this, () => scope.run(async () => this.#store(await this.#fold(select))));
   }
 
   get #name(): string {

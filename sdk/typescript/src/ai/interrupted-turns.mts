@@ -1,5 +1,5 @@
 import type { ModelMessage, ToolContent, ToolResultPart } from 'ai';
-import { type Note, type ToolRecord, TurnNote, type TurnRecord } from './note.mjs';
+import { type NotePlace, removedText, type ToolRecord, TurnNote, type TurnRecord } from './note.mjs';
 import {
   adviseOnUnknownOutcome,
   approvalFor,
@@ -24,24 +24,26 @@ export interface Tail {
   readonly turns: readonly Turn[];
 }
 
-/** markOf returns a text that changes whenever a History stores a turn. */
+/** markOf returns a text that changes whenever a History stores a turn. It is the same in each attempt. */
 export function markOf(length: number, last: Turn | undefined): string {
-  return [length, last?.answer.id, last?.call, last?.messages.length].join(' ');
+  return [length, last?.answer?.id, last?.messages?.length].join(' ');
 }
 
-/** noteNewTurn returns the note of a turn that has only its user's message so far. */
-export function noteNewTurn(note: Note, list: string, base: string, position: number, turn: Turn): TurnNote {
+function questionOf(turn: Turn): TurnRecord['question'] {
   const parts = turn.messages.flatMap(showUserMessage);
   const whole = parts.map((part) => (part.type === 'text' ? part.text : '[A file was removed.]')).join('\n');
   const text = whole.length > maxQuestionLength ? `${whole.slice(0, maxQuestionLength)} [shortened]` : whole;
-  const question = { user: { ...turn.user }, answerId: turn.answer.id, text };
-  return new TurnNote(note, { list, base, position, question, decisions: [], tools: [] });
+  return { user: { ...turn.user }, answerId: turn.answer.id, text: text || removedText };
+}
+
+/** noteNewTurn returns the note of a turn that has only its user's message so far. */
+export function noteNewTurn(place: NotePlace, base: string, position: number, turn: Turn): TurnNote {
+  return new TurnNote(place, { base, position, question: questionOf(turn), decisions: [], tools: [] });
 }
 
 /** noteContinuedTurn returns the note of the last turn. `replies` has the decisions, and the results of the page's tools. */
 export function noteContinuedTurn(
-  note: Note,
-  list: string,
+  place: NotePlace,
   position: number,
   last: Turn,
   replies: readonly ModelMessage[],
@@ -52,34 +54,36 @@ export function noteContinuedTurn(
   const tools = results.map(({ toolCallId, toolName, output }) => {
     return { key: `reply ${toolCallId}`, toolCallId, toolName, isStored: true, once: [], outcome: { result: output } };
   });
-  const base = markOf(position + 1, last);
-  return new TurnNote(note, { list, base, position, decisions: replies.flatMap(decisionsIn), tools });
+  const [base, decisions] = [markOf(position + 1, last), replies.flatMap(decisionsIn)];
+  return new TurnNote(place, { base, position, question: questionOf(last), decisions, tools });
 }
 
 /**
- * foldRecords returns the turns that replace the end of a history, which has `length` turns and ends with `last`. It skips
- * outdated records, so a record is never applied twice.
+ * foldRecords returns the turns that replace the end of a history, which has `length` turns and ends with `last`. The other
+ * changes of an interrupted call are lost, so its turn can get another position than that call has seen.
  */
 export function foldRecords(records: readonly TurnRecord[], length: number, last: Turn | undefined): Tail {
   let [start, turns] = [length, [] as Turn[]];
   for (const record of records) {
-    const newest = turns.at(-1) ?? last;
-    if (record.base !== markOf(start + turns.length, newest)) continue;
-    turns = [...turns.slice(0, Math.max(0, record.position - start)), foldRecord(record, newest)];
-    start = Math.min(start, record.position);
+    const [end, newest] = [start + turns.length, turns.at(-1) ?? last];
+    const continued = newest?.answer.id === record.question.answerId ? newest : undefined;
+    const position = continued ? end - 1 : record.base === markOf(end, newest) ? record.position : end;
+    turns = [...turns.slice(0, Math.max(0, position - start)), foldRecord(record, continued)];
+    start = Math.min(start, position);
   }
   return { start, turns };
 }
 
 /** foldRecord returns a turn that has the recorded decisions and tool calls, and waits for nothing. */
-function foldRecord(record: TurnRecord, last: Turn | undefined): Turn {
-  let turn = record.question ? beginTurn(record.question) : closeCalls(last as Turn, record);
-  for (const tool of record.tools.filter(({ isStored }) => !isStored)) {
+function foldRecord(record: TurnRecord, continued: Turn | undefined): Turn {
+  const open = findOpenCalls(continued?.messages ?? []).map(({ call }) => call.toolCallId);
+  let turn = continued ? closeCalls(continued, record) : beginTurn(record.question);
+  for (const tool of record.tools.filter(({ isStored, toolCallId }) => !isStored || !open.includes(toolCallId))) {
     const call = {
       type: 'tool-call',
       toolCallId: tool.toolCallId,
       toolName: tool.toolName,
-      input: tool.input,
+      input: tool.input ?? {},
     } as const;
     turn = extendTurn(turn, [
       { role: 'assistant', content: [call] },
@@ -93,7 +97,7 @@ function foldRecord(record: TurnRecord, last: Turn | undefined): Turn {
   return { ...turn, call: record.runId, atMostOnce, error: interruptedText, isUnanswered: true, isCutOff: false };
 }
 
-function beginTurn({ user, answerId, text }: NonNullable<TurnRecord['question']>): Turn {
+function beginTurn({ user, answerId, text }: TurnRecord['question']): Turn {
   const messages: ModelMessage[] = [{ role: 'user', content: text }];
   return { call: '', user, messages, answer: { id: answerId, role: 'assistant', parts: [] }, atMostOnce: [] };
 }

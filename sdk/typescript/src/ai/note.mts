@@ -18,11 +18,13 @@ export interface TurnRecord {
   /** The call's ID, which is the same in all tries of a timer. */
   readonly callId: string;
   readonly runId: string;
-  /** Identifies the end of the history before this turn. The record is outdated if the history has another end. */
+  /** The mark of the committed history. The record is outdated once a commit has changed it. See markOf. */
+  origin: string;
+  /** The mark of the history before this turn, with the changes of its call. `position` applies only to that history. */
   readonly base: string;
   readonly position: number;
-  /** The beginning of a new turn. Without it, the record continues the last turn. */
-  readonly question?: { readonly user: { id: string; metadata?: unknown }; readonly answerId: string; text: string };
+  /** The beginning of the turn. If the last turn has this answer, the record continues it. */
+  readonly question: { readonly user: { id: string; metadata?: unknown }; readonly answerId: string; text: string };
   readonly decisions: Decision[];
   readonly tools: ToolRecord[];
 }
@@ -39,7 +41,7 @@ export interface ToolRecord {
   readonly key: string;
   readonly toolCallId: string;
   readonly toolName: string;
-  /** True if the stored turn has the call. Otherwise, the record has its input. */
+  /** True if the turn had the call before this run. */
   readonly isStored: boolean;
   input?: unknown;
   readonly stepId?: string | undefined;
@@ -57,6 +59,7 @@ export interface NotedOutcome {
 
 /** A tool begins only if the note has this much room left for its end. */
 const endBytes = 4 << 10;
+export const removedText = '[This message was removed.]';
 const notes = new WeakMap<Scope, Note>();
 
 /** Note is the key's note, as one attempt sees it. */
@@ -67,6 +70,8 @@ export class Note {
   readonly own: TurnRecord[];
   /** Stores the interrupted turns. It is set when that begins. */
   folding: Promise<void> | undefined;
+  /** For each History that this attempt has truncated, the number of turns that may remain. */
+  readonly maxLengths = new Map<string, number>();
   readonly callId: string;
   readonly runId: string;
   #saved: string | undefined;
@@ -102,16 +107,26 @@ export class Note {
   }
 }
 
+/** NotePlace connects a History with the note of its key. */
+export interface NotePlace {
+  readonly note: Note;
+  readonly list: string;
+  /** Returns the mark of the committed history. It can cost a request. */
+  readOrigin(): Promise<string>;
+}
+
 /** TurnNote writes the record of one turn. A turn without a noted tool costs no request. */
 export class TurnNote {
   readonly #record: TurnRecord;
+  #origin: Promise<string> | undefined;
 
   constructor(
-    private readonly note: Note,
-    turn: Omit<TurnRecord, 'callId' | 'runId'>,
+    private readonly place: NotePlace,
+    turn: Pick<TurnRecord, 'base' | 'position' | 'question' | 'decisions' | 'tools'>,
   ) {
-    const earlier = note.own.find(({ list, base }) => list === turn.list && base === turn.base);
-    this.#record = earlier ?? { ...turn, callId: note.callId, runId: note.runId };
+    const { note, list } = place;
+    const earlier = note.own.find((record) => record.list === list && record.base === turn.base);
+    this.#record = earlier ?? { ...turn, list, origin: '', callId: note.callId, runId: note.runId };
     this.addDecisions(turn.decisions);
   }
 
@@ -124,13 +139,11 @@ export class TurnNote {
 
   /** begin records a tool call. The tool must not begin before this has succeeded. */
   async begin(tool: ToolRecord): Promise<void> {
-    const { tools } = this.#record;
-    const known = tools.find(({ key }) => key === tool.key);
-    if (known) known.once = [...new Set([...known.once, ...tool.once])];
-    else tools.push(tool);
-    if (!this.note.own.includes(this.#record)) this.note.own.push(this.#record);
+    const { tools } = await this.#enterRecord();
+    const known = tools.some(({ key }) => key === tool.key);
+    if (!known) tools.push(tool);
     try {
-      await this.note.save(endBytes);
+      await this.place.note.save(endBytes);
     } catch (error) {
       if (!known) tools.splice(tools.indexOf(tool), 1);
       throw error;
@@ -139,13 +152,21 @@ export class TurnNote {
 
   /** end records the outcome of a tool call. If the note is full, the outcome stays unknown. */
   async end(tool: ToolRecord): Promise<void> {
-    const { tools } = this.#record;
+    const { tools } = await this.#enterRecord();
     const index = tools.findIndex(({ key }) => key === tool.key);
     tools[index < 0 ? tools.length : index] = { ...tools[index], ...tool };
-    if (!this.note.own.includes(this.#record)) this.note.own.push(this.#record);
-    await this.note.save().catch((error: unknown) => {
+    await this.place.note.save().catch((error: unknown) => {
       if (!(error instanceof StateError && error.code === codes.stateLimit)) throw error;
     });
+  }
+
+  /** enterRecord adds the record to the note, and returns it. */
+  async #enterRecord(): Promise<TurnRecord> {
+    const { note, readOrigin } = this.place;
+    this.#origin ??= readOrigin();
+    this.#record.origin = await this.#origin;
+    if (!note.own.includes(this.#record)) note.own.push(this.#record);
+    return this.#record;
   }
 }
 
@@ -181,10 +202,9 @@ function detailsOf({ question, tools }: TurnRecord): { bytes: number; drop: () =
       tool.outcome = isError ? undefined : 'large';
     }),
   ]);
-  if (!question) return details;
   return [
     ...details,
-    detail(question.text, () => (question.text = '[This message was removed.]')),
+    detail(question.text, () => (question.text = removedText)),
     detail(question.user.metadata, () => delete question.user.metadata),
   ];
 }

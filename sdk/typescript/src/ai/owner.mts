@@ -22,9 +22,9 @@ export class Owner {
   readonly waitingTurns = new Map<string, TurnNote>();
   /** The IDs of the approvals with which a tool has begun. */
   readonly usedApprovals = new Set<string>();
-  /** In a tool's step, it records that an at-most-once tool of a sub-agent begins. */
-  beforeOnce: ((name: string) => Promise<void>) | undefined;
-  /** Maps a History to a function that stores the outcomes of approved tools, unless the method has added their turn. */
+  /** For each tool whose function runs here, a function that notes the tool before an at-most-once step begins. */
+  readonly runningTools = new Set<() => Promise<void>>();
+  /** The functions that store noted turns before the commit deletes the note. A key is a History, or the Note. */
   readonly turnSavers = new Map<object, () => Promise<void>>();
   #hasReturned = false;
 
@@ -47,6 +47,9 @@ export class Owner {
     this.signal = (this.scope.task as Task).signal;
     // A reader can leave the AI SDK's stream, or abort it, while a step runs. Nothing else would wait for that step.
     place.afterReturn = () => this.#finish();
+    place.beforeAtMostOnce = async () => {
+      for (const noteTool of this.runningTools) await noteTool();
+    };
   }
 
   /** addRun returns the number of a new run, from 1. A later attempt finds the steps of a run by this number. */
@@ -71,11 +74,6 @@ export class Owner {
       this.scope.refusal ??= { error: new StateError(problem, codes.stepRefused) };
       Steps.of(this.scope); // the steps throw the refusal, and the method may have taken none
     }
-  }
-
-  /** announceOnce informs the tools whose steps contain this owner that an at-most-once tool is about to begin. */
-  async announceOnce(name: string): Promise<void> {
-    if (this.place instanceof StepScope) for (const step of this.place.chain) await Owner.of(step).beforeOnce?.(name);
   }
 
   /** noteBegunOnce also informs the outer steps, so that a tool's step can store the names from its sub-agents. */

@@ -121,6 +121,8 @@ class ToolCall {
   #responseNumber = 0;
   /** The names of the at-most-once tools that this call has begun. */
   readonly #once = new Set<string>();
+  /** True once an at-most-once step was about to begin during the tool's function. */
+  #mayHavePaid = false;
 
   constructor(
     private readonly run: Run,
@@ -169,7 +171,7 @@ class ToolCall {
   get #record(): ToolRecord | undefined {
     const { toolCallId } = this.options;
     const isStored = this.#approvalId !== undefined;
-    if (!isStored && this.#once.size === 0) return undefined;
+    if (!isStored && !this.#mayHavePaid && this.#once.size === 0) return undefined;
     const { name: toolName, input } = this;
     const key = this.#approvalId ?? `${this.run.number} ${this.#responseNumber} ${toolCallId}`;
     const stepId = this.#stepId;
@@ -180,15 +182,19 @@ class ToolCall {
       isStored,
       once: [...this.#once],
       ...(stepId && { stepId }),
-      ...(!isStored && { input }),
+      input,
     };
   }
 
-  async #noteBegin(onceName?: string): Promise<void> {
-    if (onceName !== undefined) this.#once.add(onceName);
+  async #noteBegin(): Promise<void> {
     const record = this.#record;
     if (record) await this.run.note?.begin(record);
   }
+
+  readonly #notePayment = (): Promise<void> => {
+    this.#mayHavePaid = true;
+    return this.#noteBegin();
+  };
 
   /** addToTurn notes an outcome, and counts its size. It returns an error in place of an outcome that doesn't fit. */
   async #addToTurn(outcome: ToolOutcome): Promise<ToolOutcome> {
@@ -210,11 +216,13 @@ class ToolCall {
     const { owner } = this.run;
     await this.#noteBegin();
     const before = owner.place.atMostOnceSteps;
+    owner.runningTools.add(this.#notePayment);
     try {
       return { output: await owner.call.run(() => this.#call((result) => result)) };
     } catch (error) {
       return { error: this.#toToolError(error) };
     } finally {
+      owner.runningTools.delete(this.#notePayment);
       // The step can also belong to a parallel tool, which is in the same turn.
       if (owner.place.atMostOnceSteps > before) this.#addOnce([this.name]);
     }
@@ -261,8 +269,7 @@ class ToolCall {
     const inner = Owner.of(step);
     if (atMostOnce) onceSteps.add(step);
     this.#stepId = step.id;
-    inner.beforeOnce = (name) => this.#noteBegin(name);
-    if (atMostOnce) await this.run.owner.announceOnce(this.name);
+    inner.runningTools.add(this.#notePayment);
     await this.#noteBegin();
     let outcome: StoredOutcome;
     try {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { generateText, isStepCount, type ModelMessage } from 'ai';
 import { App, AppError, type Call, currentCall, Stateful, Stored, StoredList } from 'limpet';
-import { type AgentSettings, type ChatRequest, durable, History, withoutStep } from 'limpet/ai';
+import { type AgentSettings, Chat, type ChatRequest, chatMethods, durable, History, withoutStep } from 'limpet/ai';
 import { z } from 'zod';
 import { Gate, settle, waitFor } from '../support.mjs';
 import { approve, approvingShop, say, serveChat, summarize } from './served-chat.mjs';
@@ -45,6 +45,10 @@ function serveHanging(t: TestContext, model: FakeModel, agent: AgentSettings) {
     return call;
   };
   return { ...served, hasHung, interrupt };
+}
+
+async function approvalIn({ content }: Awaited<ReturnType<History['run']>>): Promise<string> {
+  return (await content).find((part) => part.type === 'tool-approval-request')?.approvalId ?? '';
 }
 
 const approvalsOf = ({ approvals }: { approvals: string[] }) => ({
@@ -184,6 +188,110 @@ for (const way of ['a step of its own', 'a sub-agent that is still running']) {
     await assert.rejects(served.key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
   });
 }
+
+for (const mode of ['a step', 'withoutStep']) {
+  test(`a tool with ${mode} that is cancelled between its own payment and its end can't be regenerated`, async (t) => {
+    const hasPaid = new Gate();
+    const model = new FakeModel(() => [callOf('book', 'a')]);
+    const book = toolOf(async ({ abortSignal }) => {
+      await currentCall().step('pay', () => 'booked', { atMostOnce: true });
+      hasPaid.open();
+      await untilAborted(abortSignal);
+    });
+    const { key, reload } = serveChat(t, { model, tools: { book: mode === 'a step' ? book : withoutStep(book) } });
+    const call = await key.chat.start(say('u1'));
+    await hasPaid.opened;
+    await cancel(call);
+    assert.deepEqual(await reload(), [['u1', 'a output-error']]);
+    await assert.rejects(key.chat({ ...say('u1'), replace: true }), { code: 'cannot_undo' });
+  });
+}
+
+/** serveEditing serves a Chat whose method `chat` can change the history first, and fails after a message that begins with 'u'. */
+function serveEditing(t: TestContext, prepare: (history: History) => unknown = () => {}) {
+  const shop = new Shop();
+  const { script } = shop.model;
+  shop.model.script = (request) => (request.question.startsWith('next') ? ['next'] : script(request));
+  class Editing extends Chat {
+    agent = shop.agent;
+
+    override async chat(request: ChatRequest) {
+      if (!request.message?.id.startsWith('u')) return super.chat(request);
+      await prepare(this.history);
+      await super.chat(request);
+      throw new Error('the receipt is lost');
+    }
+
+    async cut({ length, fails }: { length: number; fails?: boolean }): Promise<void> {
+      this.history.truncate(length);
+      if (fails) throw new Error('not now');
+    }
+  }
+  const app = new App();
+  const key = app.stateful(Editing, { state: {}, methods: chatMethods }).key('ann');
+  const interrupt = (id: string) => assert.rejects(key.chat(say(id)), { reason: /receipt/ });
+  const questions = async () => (await key.messages()).turns.map(({ messages }) => summarize(messages)[0]);
+  return { ...startCluster(t, app), key, interrupt, questions };
+}
+
+for (const stored of [[], ['next 0']]) {
+  test(`truncating a history to its ${stored.length} stored turns removes the interrupted turns after them`, async (t) => {
+    const { key, interrupt, questions } = serveEditing(t);
+    for (const id of stored) await key.chat(say(id));
+    await interrupt('u1');
+    await interrupt('u2');
+    await assert.rejects(key.cut({ length: stored.length, fails: true }));
+    assert.deepEqual(await questions(), [...stored, 'u1', 'u2']);
+    await key.cut({ length: stored.length });
+    assert.deepEqual(await questions(), stored);
+    await interrupt('u3');
+    await interrupt('u4');
+    await key.cut({ length: stored.length + 1 });
+    await key.chat(say('next 1'));
+    assert.deepEqual(await questions(), [...stored, 'u3', 'next 1']);
+  });
+}
+
+for (const [change, prepare] of Object.entries<(history: History) => unknown>({
+  'added a turn': (history) => history.add('context'),
+  'cleared the history': (history) => history.clear(),
+})) {
+  test(`a payment stays if its interrupted call has ${change} before it`, async (t) => {
+    const { key, interrupt, questions } = serveEditing(t, prepare);
+    await key.chat(say('next 0'));
+    await interrupt('u1');
+    await interrupt('u2');
+    assert.deepEqual(await questions(), ['next 0', 'u1', 'u2']);
+    await key.chat(say('next 1'));
+    assert.deepEqual(await questions(), ['next 0', 'u1', 'u2', 'next 1']);
+  });
+}
+
+test('an approval is used once if the method adds it to the history before it runs the agent', async (t) => {
+  const shop = new Shop();
+  const agent = { ...shop.agent, toolApproval: { pay: 'user-approval' as const } };
+  const { run } = serve(t, async ({ history }, id) => {
+    if (!id) return approvalIn(await history.run<AgentSettings>(agent, 'pay'));
+    await history.add(approve(id));
+    await generateText({ ...durable(agent), messages: await history.messages() });
+    throw new Error('the receipt is lost');
+  });
+  const id = await run();
+  await assert.rejects(run(id), { reason: /receipt/ });
+  await assert.rejects(run(id), { code: 'not_waiting' });
+  assert.deepEqual(shop.amounts, [1]);
+});
+
+test('a turn that its interrupted call has begun and approved keeps its payment', async (t) => {
+  const [, agent] = approvingShop();
+  const { run } = serve(t, async ({ history }, text) => {
+    if (!text) return JSON.stringify(await history.messages());
+    await history.run(agent, approve(await approvalIn(await history.run(agent, text))));
+    throw new Error('the receipt is lost');
+  });
+  await assert.rejects(run('please'), { reason: /receipt/ });
+  assert.match(await run(), /"please".*"amount":1.*"paid":1/);
+});
 
 test("an approved tool with an unknown outcome can't be regenerated, because it may have paid in a step", async (t) => {
   const paying = new Gate();
@@ -359,8 +467,7 @@ function serveDesk(t: TestContext) {
     support = new History();
 
     async ask(): Promise<string> {
-      const { content } = await this.support.run(agent, 'pay');
-      return (await content).find((part) => part.type === 'tool-approval-request')?.approvalId ?? '';
+      return approvalIn(await this.support.run(agent, 'pay'));
     }
 
     async decide(id: string): Promise<void> {
