@@ -36,8 +36,8 @@ func (c *stepCall) fail(task *compat.AssignedAction) {
 	}))
 }
 
-// retryAfterFailedCall returns a call in its second attempt, and the call of bob that has paid and failed in the first one.
-func retryAfterFailedCall(t *testing.T) (*stepCall, *compat.AssignedAction) {
+// newRetriedCall returns the first attempt of a call whose method has one retry.
+func newRetriedCall(t *testing.T) *stepCall {
 	t.Helper()
 	c := &stepCall{servedClass: newServedClass(t)}
 	c.member, c.worker = limpetv1.NewMemberClient(c.client.Conn), c.addWorker("a", 0, 5, &limpetv1.WorkerClass{})
@@ -51,13 +51,26 @@ func retryAfterFailedCall(t *testing.T) (*stepCall, *compat.AssignedAction) {
 	must(t)(c.member.PutClassWorkflow(t.Context(), &limpetv1.PutClassWorkflowRequest{Workflow: method, Options: &limpetv1.ClassOptions{}}))
 	c.say("ann")
 	c.task = c.worker.Next(t)
+	return c
+}
+
+// failBoth fails both attempts of a child, and then the attempt of c, whose retry begins.
+func (c *stepCall) failBoth(child *compat.AssignedAction) {
+	c.t.Helper()
+	c.fail(child)
+	c.fail(c.worker.Next(c.t))
+	c.fail(c.task)
+	c.task = c.worker.Next(c.t)
+	c.put(c.task, doneStep("plan", 1, "1")) // reports its start
+}
+
+// retryAfterFailedCall returns a call in its second attempt, and the call of bob that has paid and failed in the first one.
+func retryAfterFailedCall(t *testing.T) (*stepCall, *compat.AssignedAction) {
+	t.Helper()
+	c := newRetriedCall(t)
 	first := c.callBob()
 	c.put(first, doneStep("pay", 1, `"receipt"`))
-	c.fail(first)
-	c.fail(c.worker.Next(t))
-	c.fail(c.task)
-	c.task = c.worker.Next(t)
-	c.put(c.task, doneStep("plan", 1, "1")) // reports its start
+	c.failBoth(first)
 	return c, first
 }
 
@@ -68,6 +81,25 @@ func TestContinuedCallNamesTheCallThatContinuesIt(t *testing.T) {
 		res, err := c.admin.GetRun(c.ctx, &limpetv1.GetRunRequest{Id: first.GetWorkflowRunId()})
 		if run := res.GetRun(); err != nil || run.GetCall().GetContinuedBy() != next.GetWorkflowRunId() || !run.GetRefusesRetry() {
 			t.Errorf("got %v and %v, want a run that refuses a retry, because %s continues it", run, err, next.GetWorkflowRunId())
+		}
+	})
+}
+
+func TestContinuedCallFindsACallWithAnotherOrderOfMembers(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newRetriedCall(t)
+		pay := func(parent *compat.AssignedAction, argument string) state.RunID {
+			return c.client.Trigger(t, &compatv1.TriggerWorkflowRequest{
+				Name: "chat.say", Input: `{"key":"wallet","input":` + argument + `}`, ChildKey: &argument,
+				ParentId: new(parent.GetWorkflowRunId()), ParentTaskRunExternalId: new(parent.GetTaskRunExternalId()),
+			})
+		}
+		bob := c.callBob()
+		first := pay(bob, `{"a":1,"b":2}`)
+		c.worker.Completed(t, c.worker.Next(t), "{}")
+		c.failBoth(bob)
+		if second := pay(c.callBob(), `{"b":2,"a":1}`); second != first {
+			t.Errorf("got the run %s, want the earlier call %s", second, first)
 		}
 	})
 }

@@ -168,7 +168,7 @@ func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpe
 		return nil
 	}
 	parent, ok := v.TaskRun(state.TaskRunID(spec.GetParentTaskRunId()))
-	if !ok || parent.Attempt == 0 || parent.Tenant != tenant || len(v.ChildRunsWithKey(parent.ID, spec.GetChildKey())) > 0 {
+	if !ok || !mayHaveEarlierCalls(v, parent) || parent.Tenant != tenant || len(v.ChildRunsWithKey(parent.ID, spec.GetChildKey())) > 0 {
 		return nil
 	}
 	if flow, ok := v.Workflow(tenant, spec.GetWorkflow()); !ok || !v.MustVersion(flow.Latest).IsMethod() {
@@ -184,6 +184,12 @@ func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpe
 		r = v.NextChildRun(parent.ID, r.ID)
 	}
 	return nil
+}
+
+// mayHaveEarlierCalls is also true in the first attempt of a timer's try or of a continued call, because these take over the calls of another run.
+func mayHaveEarlierCalls(v state.View, t *state.TaskRun) bool {
+	r := v.MustRun(t.Run)
+	return t.Attempt > 0 || r.IsTimerCall() || r.Continuation != nil
 }
 
 // adoptIfReordered gives spec the child key of the earlier call, which can be nil, if their inputs differ only in the order of
