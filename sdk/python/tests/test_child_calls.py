@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import re
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
@@ -194,7 +195,7 @@ async def test_branch_of_a_failed_method_does_not_go_on_to_its_fallback() -> Non
     assert shops.events.count("wallet") == 1
 
 
-@pytest.mark.parametrize("end", ["failure", "timeout", "kill", "return"])
+@pytest.mark.parametrize("end", ["failure", "timeout", "swallowed timeout", "kill", "return"])
 @in_virtual_time
 async def test_branch_makes_no_call_after_its_method_has_failed(end: str) -> None:
     async with open_shops() as shops:
@@ -212,7 +213,8 @@ async def test_branch_makes_no_call_after_its_method_has_failed(end: str) -> Non
             assert end != "failure"
             if end == "kill":
                 shops.cluster._kill()
-            await asyncio.sleep(0 if end == "return" else 150)
+            with contextlib.suppress(asyncio.CancelledError if end == "swallowed timeout" else ValueError):
+                await asyncio.sleep(0 if end == "return" else 150)
 
         await shops.run(order, "run_for_long")
         with contextlib.nullcontext() if end == "return" else pytest.raises(RuntimeError, match="return_exceptions"):
@@ -518,3 +520,72 @@ async def test_found_call_whose_run_is_gone_is_not_recorded(is_in_step: bool, mo
         monkeypatch.setattr(_fake_cluster._Transport, "_wait_for_output", forget_card)
         await shops.run(retry_step if is_in_step else order)
     assert codes == ["paid", "FAILED limpet.not_recorded"]
+
+
+@pytest.mark.parametrize("earlier_work", ["step", "call"])
+@in_virtual_time
+async def test_timeout_around_new_work_does_not_block_the_outer_step_of_earlier_work(earlier_work: str) -> None:
+    async with open_shops() as shops:
+        card, mail, attempts = shops.pay("card"), shops.pay("mail"), itertools.count()
+
+        async def tool(attempt: int) -> None:
+            if earlier_work == "step":
+                await limpet.step("card", card, at_most_once=True)
+            else:
+                await shops.cls.key("card").run_once(0)
+            assert attempt
+
+        async def notify() -> None:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(limpet.step("mail", mail, at_most_once=True), 3)
+
+        async def order() -> None:
+            if attempt := next(attempts):
+                await notify()
+            await limpet.step("tool", tool, attempt)
+
+        await shops.run(order)
+    assert shops.events == ["card"]
+
+
+@in_virtual_time
+async def test_late_result_does_not_hide_a_failed_call_that_is_not_stored() -> None:
+    async with open_shops() as shops:
+        shops.pay("card", 1)
+        wallet = shops.pay("wallet")
+
+        async def is_paid(call: limpet.Call[Any]) -> bool:
+            with contextlib.suppress(limpet.CallError):
+                return await call.result() is None
+            with contextlib.suppress(asyncio.CancelledError):  # as a thread does
+                await asyncio.sleep(150)
+            return False
+
+        async def order() -> None:
+            if not await limpet.step("wait", is_paid, await limpet.start(shops.cls.key("card").run)):
+                await wallet()
+
+        await shops.run(order, "run_for_long")
+    assert shops.events == ["-card", "card"]
+
+
+async def test_note_names_several_steps_and_a_call_with_one_warning() -> None:
+    async with open_shops() as shops:
+        wallet = shops.pay("wallet")
+
+        async def order() -> None:
+            for name in "card", "mail":
+                with contextlib.suppress(ValueError):
+                    await limpet.step(name, int, name)
+            await wallet()
+            raise ValueError
+
+        with pytest.raises(limpet.CallError) as caught:
+            await shops.run(order)
+    assert re.sub("[0-9a-f-]{36}", "ID", caught.value.reason.splitlines()[-1]) == (
+        "Note from Limpet: this attempt has got the stored errors of the steps 'card' and 'mail', and the earlier "
+        "outcome of the call shop/wallet run (run ID), which didn't run again. If the failure has another cause, a "
+        "retry is enough. Use independent=True (for a failed call, on a step around it), `limpet step forget card "
+        "--run ID` or `limpet step forget --call ID --run ID` only if the work has had no effect and no later step, "
+        "such as a fallback or an undo, depends on its outcome."
+    )

@@ -198,6 +198,27 @@ async def test_timeout_around_a_blocking_inner_step_is_no_cancellation_of_its_ou
 
 
 @in_virtual_time
+async def test_cancellation_is_stored_before_the_fallback_while_its_function_cleans_up_in_a_slow_step() -> None:
+    async def card() -> None:
+        try:
+            await asyncio.sleep(5)
+        finally:
+            await limpet.step("clean up", asyncio.sleep, 15)
+
+    async def order(_: Any) -> None:
+        paying = asyncio.create_task(limpet.step("card", card))
+        await asyncio.wait([paying], timeout=1)
+        paying.cancel()
+        await limpet.step("wallet", asyncio.sleep, 0)
+        stored.extend(stored_errors(cluster))
+
+    stored: list[Any] = []
+    async with shop_with(order) as (cluster, shop):
+        await shop.key("k").order()
+    assert stored == [("card", StepStatus.CANCELLED)]
+
+
+@in_virtual_time
 async def test_error_that_has_caused_a_cancellation_is_stored_with_it() -> None:
     bank, tries = Bank(), itertools.count()
 

@@ -1,14 +1,12 @@
 """The texts that tell people how to let a step or a call of another key run again."""
 
 import shlex
-from collections.abc import Iterable
 
 from limpet._base._step_name import Identity, quote_name, split_name
 from limpet._errors import NOTE_MARK, REPEATS_EFFECT
 from limpet._task import Scope
 
 _MAX_NAMED = 3
-_NO_LATER_STEP = "no later step, such as a fallback or an undo, depends on its"
 
 
 def forget_command(target: Identity | str, method: Scope) -> str:
@@ -48,39 +46,41 @@ class StoredAnswers:
     def explain(self) -> str:
         """Returns the note for a failed attempt in one line, or "" if it has got no such answer."""
         assert self._method.task
-        answers = []
-        if self.errors:
-            steps = _list(quote_name(*one) for one in self.errors)
-            answers.append(f"the stored error of the step {steps}, whose function didn't run again")
-        if self.calls:
-            calls = _list(f"{title} (run {run_id})" for run_id, title in self.calls.items())
-            answers.append(f"the earlier outcome of the call {calls}, which wasn't made again")
-        if not answers:
+        if not (self.errors or self.calls):
             return ""
+        steps = [quote_name(*one) for one in self.errors]
+        calls = [f"{title} (run {run_id})" for run_id, title in self.calls.items()]
+        answers = filter(None, [_describe("stored error", "step", steps), _describe("earlier outcome", "call", calls)])
         # The safe ways come first, because the others can repeat a payment.
-        sentences = [f"this attempt has got {', and '.join(answers)}"]
+        sentences = [f"this attempt has got {', and '.join(answers)}, which didn't run again"]
         sentences.append("If the failure has another cause, a retry is enough")
         if self._method.task.is_timer:
-            sentences.append("To start from the top, set the timer again and return")
-            if self.calls:
-                sentences.append("To poll, call a shared method")
+            polling = "; to poll, call a shared method" if calls else ""
+            sentences.append(f"To start over, set the timer again and return{polling}")
         if any(self.errors.values()):
             sentences.append(f"An at-most-once step {REPEATS_EFFECT}")
-        if self.errors:
-            option = "" if all(self.errors.values()) else "independent=True or "
-            command = _command(next(iter(self.errors)), self._method)
-            sentences.append(f"Use {option}{command} only if the step has had no effect and {_NO_LATER_STEP} error")
-        if self.calls:
-            sentences.append(f"The call {REPEATS_EFFECT}")
-            sentences.append(
-                f"Use {_command(next(iter(self.calls)), self._method)}, or a step with independent=True around a call "
-                f"that fails, only if it has had no effect and {_NO_LATER_STEP} outcome"
-            )
+        work, answer = ("work" if steps else "call", "outcome") if calls else ("step", "error")
+        sentences.append(
+            f"Use {_join(self._list_cures(), 'or')} only if the {work} has had no effect "
+            f"and no later step, such as a fallback or an undo, depends on its {answer}"
+        )
         if hint := _timer_hint(self._method):
             sentences.append(hint)
         return f"{NOTE_MARK}{'. '.join(sentences)}."
 
+    def _list_cures(self) -> list[str]:
+        targets: list[Identity | str] = [*list(self.errors)[:1], *list(self.calls)[:1]]
+        commands = [_command(target, self._method) for target in targets]
+        if self.calls:
+            return ["independent=True (for a failed call, on a step around it)", *commands]
+        return commands if all(self.errors.values()) else ["independent=True", *commands]
 
-def _list(names: Iterable[str]) -> str:
-    listed = list(names)
-    return ", ".join(listed[:_MAX_NAMED]) + (f" and {len(listed) - _MAX_NAMED} more" if listed[_MAX_NAMED:] else "")
+
+def _describe(answer: str, kind: str, names: list[str]) -> str:
+    """Returns a text such as "the stored errors of the steps 'card' and 'mail'", or "" without names."""
+    plural, more = "s" * (len(names) > 1), [f"{len(names) - _MAX_NAMED} more"] * (len(names) > _MAX_NAMED)
+    return f"the {answer}{plural} of the {kind}{plural} {_join(names[:_MAX_NAMED] + more, 'and')}" if names else ""
+
+
+def _join(texts: list[str], word: str) -> str:
+    return f"{', '.join(texts[:-1])} {word} {texts[-1]}" if len(texts) > 1 else texts[0]

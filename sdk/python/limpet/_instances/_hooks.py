@@ -351,7 +351,9 @@ async def run_with_steps(
                 elif scope.steps:
                     await steps_of(scope).end_with_result(scope)
                     raise_if_refused(scope)
-                if scope.before_commit and not task.is_cancelled:
+                if task.is_cancelled:
+                    scope.has_failed = True
+                elif scope.before_commit:
                     await scope.before_commit()
             except _FAILURES as error:
                 if scope.steps:

@@ -168,6 +168,9 @@ class KeptErrors:
         """Calls must not overtake the calls that wait for `write`."""
         return bool(self._waiters or self._unwritten)
 
+    def has_unwritten(self, names: Container[str]) -> bool:
+        return any(record.name in names for record in self._unwritten)
+
     async def write(self) -> None:
         """Stores the selected errors. Callers return in the order in which they have come."""
         self._waiters += 1
@@ -180,7 +183,8 @@ class KeptErrors:
                         await self._task.put_step(self._unwritten[0])
                     except StateError as error:
                         raise refuse_error(self._unwritten[0], str(error)) from None
-                    self._unwritten.popleft()
+                    if not self._task.is_cancelled:  # the node may have answered that the attempt is over
+                        self._unwritten.popleft()
         finally:
             self._waiters -= 1
 

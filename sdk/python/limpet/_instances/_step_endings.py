@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -29,6 +29,7 @@ class Ending:
     problem: str = ""  # why the error of an ordinary step can't be stored
     needs_write: bool = True
     follows_errors: bool = False  # true if the selected errors must be stored first
+    awaited_runs: Sequence[str] = ()  # the failed calls that the function has only awaited
     earlier: StepRecord | None = None  # the outcome that a node had already
     write: asyncio.Task[None] | None = field(default=None, repr=False)  # only while it is pending
 
@@ -109,5 +110,7 @@ class StepEndings:
     async def _write_pending(self, ending: Ending) -> None:
         with contextlib.suppress(ClusterError, StateError):  # the step raises a refusal if the method takes it again
             await self.store(ending)
+            if self._errors.has_unwritten(ending.awaited_runs):
+                return  # a retry continues these calls, so it must not get a result that reports their failure
             if ending.needs_write and ending.record.status == StepStatus.DONE and not self._task.is_abandoned:
                 await self._task.put_late_step(ending.record)

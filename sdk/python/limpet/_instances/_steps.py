@@ -254,7 +254,8 @@ class Steps:
                 return
             if self.loop.time() >= deadline:
                 # A timeout can be around only the innermost step of a task. Its entry is enough for a later attempt.
-                innermost = {step.caller: step for step in self._running.values()}
+                # A step that cleans up after the cancellation gets no entry, so it doesn't count.
+                innermost = {one.caller: one for one in self._running.values() if one.cancellation or one in steps}
                 for step in steps:
                     if innermost[step.caller] is step:
                         self._note_cancellation(step)
@@ -433,7 +434,8 @@ class Steps:
 
     async def _execute(self, step: RunningStep, identity: Identity, run: Callable[[], Awaitable[Any]]) -> Any:
         (name, count), is_once = identity, step.options.at_most_once
-        if (is_once or self.unasked.cancelled) and self.unasked.describe_first():
+        must_wait = is_once or (self.unasked.cancelled and not self.unasked.is_inside(identity, self._id_of(identity)))
+        if must_wait and self.unasked.describe_first():
             title = f"the step {quote_name(name, count)}" if is_once else self.unasked.cancelled
             await self.unasked.wait(title, step.parent)
             await self._refuse_if_ending(step)
@@ -534,7 +536,8 @@ class Steps:
                 raise refuse_error(record, ITEMS_PROBLEM)
             record, result = with_items, None
         record = record._replace(streamed=scope.text.as_json(find_room(record, self._task.max_message)))
-        return Ending(record, result, is_once, follows_errors=follows_errors), cancellation
+        awaited_runs = [run_id for _, run_id in scope.awaited_failures]
+        return Ending(record, result, is_once, follows_errors=follows_errors, awaited_runs=awaited_runs), cancellation
 
     async def _run_with_inner_steps(self, scope: StepScope, run: Callable[[], Awaitable[Any]]) -> Any:
         """Ends a function's inner steps as `run_with_steps` ends the steps of a method."""

@@ -4,7 +4,8 @@ A deploy can rename a step, and a timestamp in an argument makes a call look new
 begins while such earlier work is left. A step or call also counts as asked for if the store has answered one of its
 outer steps, because their functions don't run then.
 
-A timeout around the new work can end its wait, and lead to a fallback. So from then on, all new work waits.
+A timeout around the new work can end its wait, and lead to a fallback. So from then on, all new work waits, except
+for the outer steps of the earlier work.
 """
 
 import asyncio
@@ -60,6 +61,12 @@ class Unasked:
 
     def note_failure(self) -> None:
         self._changed.set()
+
+    def is_inside(self, step: Identity, step_id: str) -> bool:
+        """Reports whether the function of a step is known to lead to unasked work."""
+        ids = {step_id_in(call.key) for call in self._calls}
+        inner = [*self._steps, *(self._callers[one] for one in ids if one in self._callers)]
+        return step_id in ids or any(step in outer_steps(name) for name, _ in inner)
 
     def describe_first(self) -> tuple[str, str] | None:
         """Returns the title of an unasked step or call, and the command that forgets it."""
