@@ -60,8 +60,8 @@ func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...R
 	}
 	out, err := call.Result(ctx)
 	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == CodeCircle && failed.RunID == call.RunID() {
-		err = errors.Join(err, call.Cancel(ctx)) // the call must not run after its caller has failed
 		call.child.handOver(ctx, failed)
+		err = errors.Join(err, call.Cancel(ctx)) // the call must not run after its caller has failed
 	}
 	return out, err
 }
@@ -181,10 +181,8 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 			identity = fmt.Appendf(nil, "%s %q", argument, *text)
 		}
 		counter := parent.classCalls
-		if step := parent.step; step != nil {
-			if step.hasCalls.Store(true); m.workflow.classOptions.GetShared() { // it only reads, so a retry of the step asks anew
-				counter = &step.calls
-			}
+		if parent.step != nil && m.workflow.classOptions.GetShared() { // it only reads, so a retry of the step asks anew
+			counter = &parent.step.calls
 		}
 		childKey := counter.nextKey(m.workflow.request.GetName(), key, identity)
 		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
@@ -198,7 +196,7 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 		return nil, fmt.Errorf("%w; the argument has %d bytes, and must fit the nodes' setting max-message", err, len(argument))
 	}
 	if err != nil {
-		return nil, err
+		return nil, denyAfterCancellation(ctx, err)
 	}
 	if child != nil {
 		child.runID, child.isFound = run.id, child.earlierRunID == run.id
@@ -254,8 +252,18 @@ type Call[Out any] struct {
 // RunID returns the id of the call's run, for example for [Method.Attach].
 func (c *Call[Out]) RunID() string { return c.run.id }
 
-// Cancel cancels the call, unless it has ended.
-func (c *Call[Out]) Cancel(ctx context.Context) error { return c.run.client.Cancel(ctx, c.run.id) }
+// Cancel cancels the call, unless it has ended. For the later attempts of the method that has started the call, this counts as a
+// failure; see [Call.Result].
+func (c *Call[Out]) Cancel(ctx context.Context) error {
+	if c.child != nil && !c.child.hasEnded.Load() {
+		c.child.handOver(ctx, c.cancellation()) // a request that fails can still have cancelled the call
+	}
+	return c.run.client.Cancel(ctx, c.run.id)
+}
+
+func (c *Call[Out]) cancellation() *RunError {
+	return &RunError{RunID: c.run.id, Message: "the call was cancelled", Code: CodeCancelled}
+}
 
 // Result waits until the call has ended, and returns the result of the method. It returns a [*RunError] if the call has
 // failed or was cancelled. If ctx ends first, the call continues.
@@ -275,7 +283,7 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 		return out, failed
 	}
 	if err != nil {
-		return out, err
+		return out, denyAfterCancellation(ctx, err)
 	}
 	for task := range res.Outputs { // the run has one task, whose name depends on the language
 		c.child.handOver(ctx, nil)
@@ -288,7 +296,7 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 		}
 		return out, nil
 	}
-	cancelled := &RunError{RunID: c.run.id, Message: "the call was cancelled", Code: CodeCancelled}
+	cancelled := c.cancellation()
 	c.child.handOver(ctx, cancelled)
 	return out, cancelled
 }

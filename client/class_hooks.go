@@ -26,6 +26,7 @@ type classScope struct {
 	class, key string
 	isHook     bool
 	hasEnded   atomic.Bool
+	hasFailed  atomic.Bool                 // set before hasEnded, if the method has failed or its attempt is cancelled
 	call       *storedCall                 // nil except in the ordinary methods of stored classes
 	shared     *sharedCall                 // nil except in shared methods
 	hookLists  *hookLists                  // nil except in the hooks of classes with lists
@@ -122,6 +123,7 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 	if err == nil {
 		err = task.endText()
 	}
+	task.scope.hasFailed.Store(err != nil || task.Err() != nil)
 	return out, err
 }
 

@@ -38,6 +38,7 @@ type stepOptions struct{ isAtMostOnce, isRetry, isIndependent bool }
 //
 // A new step with this option waits up to 10 seconds until the attempt has asked for all at-most-once steps and calls that earlier
 // attempts have begun. After that, the call fails with [CodeStepRefused], because the step may be one of them under a new name.
+// A deadline of the step's context doesn't shorten this wait.
 func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = true } }
 
 // Retry allows [Step] to use the name of a step that has failed, because it is the same work. The step keeps its [StepID] and finds
@@ -202,8 +203,11 @@ func (u stepUse) encode(result reflect.Value) stepResult {
 func (u stepUse) take(ctx context.Context, fn stepFunc) (err error) {
 	s, hasRun := u.steps, false
 	defer func() { // a deferred step that cleans up often has no caller that looks at its error
-		switch {
-		case err == nil || hasRun:
+		if err == nil {
+			return
+		}
+		switch err = denyAfterCancellation(ctx, err); {
+		case hasRun:
 		case s.isCancelled() || errors.Is(err, errStepAfterMethod):
 			s.warnOnce("refused", u.key().name, fmt.Sprintf("the step %s didn't run, because its attempt is over. "+
 				"To clean up after a timeout or a cancellation, use a timer or another call", u.title()))
@@ -248,7 +252,7 @@ func (u stepUse) deliver(step *methodStep, text string) error {
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (u stepUse) resolve(ctx context.Context, step *methodStep, fn stepFunc) (string, error) {
 	s := u.steps
-	if err := s.load(s.task); err != nil {
+	if err := s.load(); err != nil {
 		return "", err
 	}
 	if err := cmp.Or(s.checkRefusal(u.scope.owner), s.checkNesting(step)); err != nil {
@@ -287,7 +291,7 @@ func (u stepUse) begin(ctx context.Context, step *methodStep) (earlier *limpetv1
 	if u.isAtMostOnce {
 		err = s.awaitEarlierWork(ctx, owner, "step "+step.String())
 	}
-	if err == nil && ctx.Err() == nil {
+	if err = cmp.Or(err, s.checkOpen(u.scope)); err == nil && ctx.Err() == nil {
 		err = s.storePending(owner, func(failed *methodStep) bool { return !step.retries(failed) || failed == step && step.hasPassingErrors })
 	}
 	if err == nil && !u.isAtMostOnce {

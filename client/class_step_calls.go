@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +22,9 @@ import (
 //
 // The cluster finds the calls of earlier attempts by their child keys. After a failed attempt, it continues a failed call, unless the
 // method has gone on after that failure. So a failure is pending like the error of a step; see class_step_history.go.
+
+// generatedKeyPattern matches the child keys that [callCounter] creates outside of hooks. Its group is the ID of the call's step.
+var generatedKeyPattern = regexp.MustCompile(`^(?:([0-9a-f-]{36})-\d+-[0-9a-f]{32}|[0-9a-f]{32}-\d+)$`)
 
 // childName identifies a call in all attempts of the method that makes it.
 type childName struct{ workflow, key string }
@@ -43,6 +47,8 @@ type childCall struct {
 	isFound      bool
 	// isSettled is true once the cluster knows whether the failure stays, or the call is continued.
 	isSettled atomic.Bool
+	// hasEnded is true once the method has got the outcome.
+	hasEnded atomic.Bool
 }
 
 // failedCall is a pending failure of a call.
@@ -50,8 +56,9 @@ type failedCall struct {
 	*childCall
 
 	reason string
-	// owner is the function that has got the failure, or nil for the method.
-	owner *runningStep
+	// receiver is the function that has got the failure, or nil for the method. owner is the same, unless an outer function or the
+	// method has started the call. The failure is theirs then, because they start the call even if the receiver is skipped.
+	owner, receiver *runningStep
 }
 
 // stepsForCall returns the steps of the method to which task belongs. It returns nil if no rule of this file can apply yet, so that
@@ -91,8 +98,10 @@ func prepareChildRun(ctx context.Context, name childName, call *childCall) error
 	if err := s.checkContext(ctx, task.step, ""); err != nil {
 		return err
 	}
-	if err := s.loadAnnounced(); err != nil {
-		return err
+	if s.hasEarlierWork {
+		if err := s.load(); err != nil {
+			return err
+		}
 	}
 	if call != nil {
 		if err := s.askForCall(ctx, task.step, name, call); err != nil {
@@ -105,17 +114,18 @@ func prepareChildRun(ctx context.Context, name childName, call *childCall) error
 	return s.storePending(task.step, func(failed *methodStep) bool { return task.step == nil || !task.step.retries(failed) })
 }
 
-// askForCall sets call.isFound, and lets a new call of an at-most-once method wait for the work of earlier attempts.
+// askForCall sets call.earlierRunID, and lets a new call of an at-most-once method wait for the work of earlier attempts.
 //
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) askForCall(ctx context.Context, owner *runningStep, name childName, call *childCall) error {
 	s.mu.Lock()
-	if earlier := s.earlierCalls[name]; earlier != nil {
-		earlier.isAsked, call.isFound, call.earlierRunID = true, !earlier.GetIsContinued(), earlier.GetRunId()
+	earlier := s.earlierCalls[name]
+	if earlier != nil {
+		earlier.isAsked, call.earlierRunID = true, earlier.GetRunId()
 		s.announceChange()
 	}
 	s.mu.Unlock()
-	if unasked, _, _ := s.findUnaskedWork(); call.isFound || unasked == "" {
+	if unasked, _, _ := s.findUnaskedWork(); unasked == "" || earlier != nil && !earlier.GetIsContinued() {
 		return nil
 	}
 	var method *limpetv1.GetMethodResponse
@@ -130,12 +140,12 @@ func (s *methodSteps) askForCall(ctx context.Context, owner *runningStep, name c
 }
 
 // loadCalls reads the calls of earlier attempts, if the assignment announces some.
-func (s *methodSteps) loadCalls(ctx context.Context) (calls []*limpetv1.ChildKeyInfo, _ error) {
+func (s *methodSteps) loadCalls() (calls []*limpetv1.ChildKeyInfo, _ error) {
 	a := s.task.action
 	request := &limpetv1.LoadChildKeysRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId()}
 	for hasMore := announces(s.task, limpetv1.MetadataPinChildren); hasMore; hasMore = request.GetAfter() != "" {
 		var page *limpetv1.LoadChildKeysResponse
-		err := s.send(ctx, "load the calls of earlier attempts", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
+		err := s.send(s.task, "load the calls of earlier attempts", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
 			page, err = node.LoadChildKeys(ctx, request)
 			return page.GetIsStale(), err
 		})
@@ -153,7 +163,7 @@ func (s *methodSteps) addEarlierCalls(calls []*limpetv1.ChildKeyInfo, steps []*l
 	for _, info := range calls {
 		call := &earlierCall{ChildKeyInfo: info}
 		s.earlierCalls[newChildName(info.GetWorkflow(), info.GetKey())] = call
-		if info.GetIsAtMostOnce() && !info.GetIsContinued() && !strings.HasPrefix(info.GetKey(), limpetv1.HookChildKeyPrefix) {
+		if info.GetIsAtMostOnce() && !info.GetIsContinued() {
 			s.unaskedCalls = append(s.unaskedCalls, call)
 		}
 	}
@@ -192,8 +202,11 @@ func findStepIDs(callID string, steps []*limpetv1.MethodStep) map[string]stepKey
 // hasAskedFor reports whether this attempt has made an earlier call again, or has skipped the function that has made it. The mutex
 // must be locked.
 func (s *methodSteps) hasAskedFor(call *earlierCall) bool {
-	const idLength = 36
-	step, isKnown := s.stepsByID[call.GetKey()[:min(idLength, len(call.GetKey()))]]
+	match := generatedKeyPattern.FindStringSubmatch(call.GetKey())
+	if match == nil { // the key from WithRunKey doesn't name its step, so any skipped function can have made the call
+		return call.isAsked || len(s.replayed) > 0
+	}
+	step, isKnown := s.stepsByID[match[1]]
 	return call.isAsked || isKnown && s.isAnswered(step.innerName(""))
 }
 
@@ -223,7 +236,7 @@ func (s *methodSteps) storeErrorsWithCalls(run *runningStep) error {
 // hasUnrecordedCalls reports whether a step without an outcome or one of its inner steps has made calls, and has no lasting error.
 // The mutex of the steps must be locked.
 func (step *methodStep) hasUnrecordedCalls() bool {
-	has := step.hasCalls.Load() && !step.hasLastingError
+	has := step.childCount.Load() > step.firstChildIndex() && !step.hasLastingError
 	for _, inner := range step.inner {
 		has = has || inner.outcome == nil && inner.hasUnrecordedCalls()
 	}
@@ -233,7 +246,10 @@ func (step *methodStep) hasUnrecordedCalls() bool {
 // handOver is called when a method gets the outcome of a call. failure is nil unless the call has failed or was cancelled. c is nil
 // unless a method has started the call.
 func (c *childCall) handOver(ctx context.Context, failure *RunError) {
-	if c == nil || failure == nil && !c.isFound || c.caller.scope.hasEnded.Load() {
+	if c == nil {
+		return
+	}
+	if c.hasEnded.Store(true); failure == nil && !c.isFound || c.caller.scope.hasEnded.Load() {
 		return
 	}
 	task := taskOf(ctx)
@@ -244,43 +260,60 @@ func (c *childCall) handOver(ctx context.Context, failure *RunError) {
 	if c.isFound {
 		s.noteFoundCall(c)
 	}
-	if failure != nil && !failure.HasCompleted {
-		const maxReasonBytes = 500
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.failedCalls = append(s.failedCalls, &failedCall{c, input.Cut(input.Clean(failure.Message), maxReasonBytes), task.step})
+	if failure == nil || failure.HasCompleted {
+		return
 	}
+	const maxReasonBytes = 500
+	f := &failedCall{childCall: c, reason: input.Cut(input.Clean(failure.Message), maxReasonBytes), receiver: task.step}
+	if caller := c.caller.step; caller != nil {
+		for f.owner = f.receiver; f.owner != nil && f.owner.isInside(caller.methodStep); {
+			f.owner = f.owner.scope.owner
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.failedCalls = append(s.failedCalls, f)
 }
 
-// record returns the request that is due before a step or a call begins in the function of next, or nil. next is nil for the method.
-// Once the function that has got the failure has ended, the error of its step stands for the failure, and the next run of this
-// function continues the call. The mutex of the steps must be locked.
-func (f *failedCall) record(next *runningStep) *limpetv1.MethodStep {
-	switch {
-	case f.owner == nil || !f.owner.innerSteps.hasEnded:
-		return &limpetv1.MethodStep{Status: limpetv1.MethodStep_CALL_FAILED, Order: 1, Error: f.title + ": " + f.reason}
-	case next != nil && next.retries(f.owner.methodStep):
-		return &limpetv1.MethodStep{Status: limpetv1.MethodStep_CALL_RETRIED, Order: 1}
+// statusBeforeWork returns the status of the record that is due before a step or a call begins in the function of next, or 0. next is
+// nil for the method. Once the owner of the failure has ended, the error of its step stands for the failure, and the next run of
+// this function continues the call. The mutex must be locked.
+func (s *methodSteps) statusBeforeWork(f *failedCall, next *runningStep) limpetv1.MethodStep_Status {
+	switch scope := s.scopeOf(f.owner); {
+	case !scope.hasEnded && !scope.hasGivenUp(next):
+		return limpetv1.MethodStep_CALL_FAILED
+	case scope.hasEnded && f.owner != nil && next != nil && next.retries(f.owner.methodStep):
+		return limpetv1.MethodStep_CALL_RETRIED
 	}
-	return nil
+	return 0
 }
 
-// storeFailedCalls settles the pending failures that are due; see storePending.
-func (s *methodSteps) storeFailedCalls(next *runningStep) error {
+// statusBeforeOutcome returns CALL_FAILED if the outcome of run can depend on the failure, although the call was started outside of
+// run. Otherwise, it returns 0.
+func (f *failedCall) statusBeforeOutcome(run *runningStep) limpetv1.MethodStep_Status {
+	if f.receiver != nil && f.receiver.retries(run.methodStep) && (f.owner == nil || !f.owner.retries(run.methodStep)) {
+		return limpetv1.MethodStep_CALL_FAILED
+	}
+	return 0
+}
+
+// storeFailedCalls settles the pending failures for which statusOf, which runs with the mutex locked, doesn't return 0. owner is as
+// in storeError.
+func (s *methodSteps) storeFailedCalls(owner *runningStep, statusOf func(*failedCall) limpetv1.MethodStep_Status) error {
 	var due []*failedCall
 	var records []*limpetv1.MethodStep
 	s.mu.Lock()
 	s.failedCalls = slices.DeleteFunc(s.failedCalls, func(f *failedCall) bool { return f.isSettled.Load() || f.owner != nil && f.owner.outcome != nil })
 	for _, f := range s.failedCalls {
-		if record := f.record(next); record != nil {
-			due, records = append(due, f), append(records, record)
+		if status := statusOf(f); status != 0 {
+			due, records = append(due, f), append(records, &limpetv1.MethodStep{Status: status, Order: 1, Error: f.title + ": " + f.reason})
 		}
 	}
 	s.mu.Unlock()
 	for i, f := range due {
 		_, err := s.sendStep(stepKey{f.runID, 1}, records[i])
 		if tooLarge, ok := errors.AsType[*StateError](err); ok {
-			return s.refuseUnstoredError(next, fmt.Sprintf("the failure of the call %s (run %s)", f.title, f.runID), tooLarge.Message)
+			return s.refuseUnstoredError(owner, fmt.Sprintf("the failure of the call %s (run %s)", f.title, f.runID), tooLarge.Message)
 		} else if err != nil {
 			return err
 		}

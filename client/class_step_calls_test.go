@@ -87,6 +87,120 @@ func TestFailureOfACallStaysOnceTheMethodHasGoneOn(t *testing.T) {
 	}
 }
 
+func TestFailureOfACallStaysIfAStepThatHasOnlyAwaitedItGetsAResult(t *testing.T) {
+	for name, failsEarly := range map[string]bool{"after the fallback": false, "before the fallback": true} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newCallBed(t)
+				wantNoError(t, b.order(func(ctx limpet.Context) error {
+					card, _ := b.run.Start(ctx, "card", 0)
+					_ = do(ctx, "wait", func(ctx context.Context) error { _, _ = card.Result(ctx); return nil })
+					if err := failFirstAttempt(ctx); err != nil && failsEarly {
+						return err
+					}
+					return errors.Join(b.call(ctx, "wallet"), failFirstAttempt(ctx))
+				}))
+				b.want(t, "card, wallet")
+			})
+		})
+	}
+}
+
+func TestCancelledCallIsContinuedUnlessItsCallerHasGoneOn(t *testing.T) {
+	for want, fallsBack := range map[string]bool{"card, wallet": true, "card, card": false} {
+		for _, isTimer := range []bool{true, false} {
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				b := newCallBed(t)
+				b.bodies["card"] = func(ctx limpet.Context) error { b.add("card"); <-ctx.Done(); return ctx.Err() }
+				b.bodies["pay"] = func(ctx limpet.Context) error {
+					card, _ := b.run.Start(ctx, "card", 0)
+					time.Sleep(time.Millisecond)
+					if wantNoError(t, card.Cancel(ctx)); fallsBack {
+						_ = b.call(ctx, "wallet")
+					}
+					return errInjected
+				}
+				if isTimer {
+					b.tryTimer(b.bodies["pay"])
+				} else {
+					_ = b.order(func(ctx limpet.Context) error { return b.call(ctx, "pay") })
+				}
+				b.want(t, want)
+			})
+		}
+	}
+}
+
+func TestFunctionThatHasIgnoredTheEndOfItsAttemptStoresNoResult(t *testing.T) {
+	for _, kind := range []string{"step", "call", "result"} {
+		t.Run(kind, func(t *testing.T) {
+			testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+				b := newCallBed(t)
+				b.bodies["card"] = func(limpet.Context) error { time.Sleep(40 * time.Second); b.add("card"); return nil }
+				wantNoError(t, b.order(func(method limpet.Context) error {
+					if method.RetryCount() == 0 {
+						time.Sleep(30 * time.Second)
+					}
+					isPaid, err := limpet.Step(method, "tool", func(ctx context.Context) (bool, error) {
+						switch kind {
+						case "step":
+							return do(ctx, "card", func(context.Context) error { return b.bodies["card"](method) }) == nil, nil
+						case "call":
+							return b.call(ctx, "card") == nil, nil
+						}
+						card, _ := b.run.Start(ctx, "card", 0)
+						_, err := card.Result(ctx)
+						return err == nil, nil
+					})
+					if err == nil && !isPaid {
+						err = b.call(method, "wallet")
+					}
+					return err
+				}))
+				b.want(t, "card")
+			})
+		})
+	}
+}
+
+func TestRunningStepDoesNotKeepTheErrorThatHasFailedItsMethod(t *testing.T) {
+	for name, isCall := range map[string]bool{"step": false, "call": true} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				b := newCallBed(t)
+				b.bodies["flaky"] = func(limpet.Context) error { b.add("flaky"); return errorIf(b.String() == "flaky") }
+				wantNoError(t, b.order(func(ctx limpet.Context) error {
+					go func() {
+						_ = do(ctx, "tool", func(ctx context.Context) error { time.Sleep(time.Second); return b.step(ctx, "inner", nil) })
+					}()
+					if synctest.Wait(); isCall {
+						return b.call(ctx, "flaky")
+					}
+					return do(ctx, "flaky", func(context.Context) error { return b.bodies["flaky"](ctx) })
+				}))
+				b.want(t, "flaky, inner, flaky")
+			})
+		})
+	}
+}
+
+func TestGoroutineThatOutlivesAFailedMethodMakesNoCall(t *testing.T) {
+	testkit.Within(t, 2*time.Second, func(t *testing.T) {
+		b := newCallBed(t)
+		errs := [2]chan error{make(chan error), make(chan error)}
+		wantNoError(t, b.order(func(ctx limpet.Context) error {
+			go func() {
+				time.Sleep(time.Second)
+				errs[ctx.RetryCount()] <- b.call(context.WithoutCancel(ctx), "wallet")
+			}()
+			return failFirstAttempt(ctx)
+		}))
+		wantText(t, fmt.Sprint(<-errs[0]), "wait for all goroutines")
+		wantNoError(t, <-errs[1])
+		b.want(t, "wallet")
+	})
+}
+
 func TestRetriedStepFindsItsCallsAndContinuesAFailedOne(t *testing.T) {
 	for _, isKilled := range []bool{false, true} {
 		testkit.AtOnce(t, func(t *testing.T) {
@@ -166,6 +280,39 @@ func TestAtMostOnceCallOfASkippedFunctionCountsAsAskedFor(t *testing.T) {
 			b.want(t, "wallet, mail, fee")
 		})
 	}
+}
+
+func TestAtMostOnceCallOfAnIndependentInnerStepStaysKnownAfterAKill(t *testing.T) {
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := newCallBed(t)
+		b.cluster.KillWorkerAfterStep("mail")
+		wantNoError(t, b.order(func(ctx limpet.Context) error {
+			_ = do(ctx, "tool", func(ctx context.Context) error {
+				_ = do(ctx, "pay", func(ctx context.Context) error { _, _ = b.once.Call(ctx, "wallet", 0); return errInjected }, limpet.Independent())
+				return b.step(ctx, "mail", nil)
+			})
+			if ctx.RetryCount() < 2 {
+				return errInjected
+			}
+			return b.step(ctx, "fee", nil, limpet.AtMostOnce())
+		}))
+		b.want(t, "wallet, mail, fee")
+	})
+}
+
+func TestAtMostOnceCallWithItsOwnRunKeyCanBelongToASkippedFunction(t *testing.T) {
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := newCallBed(t)
+		b.cluster.KillWorkerAfterStep("tool")
+		wantNoError(t, b.order(func(ctx limpet.Context) error {
+			_ = do(ctx, "tool", func(ctx context.Context) error {
+				_, err := b.once.Call(ctx, "wallet", 0, limpet.WithRunKey("order 17"))
+				return err
+			})
+			return b.step(ctx, "fee", nil, limpet.AtMostOnce())
+		}))
+		b.want(t, "wallet, fee")
+	})
 }
 
 func TestFailureNamesTheStoredAnswersAndTheCures(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,6 +32,12 @@ const maxChainLength = 100
 
 // maxStepErrorBytes limits each message in a stored error, so that the error fits into a step even if JSON escapes all its bytes.
 const maxStepErrorBytes = 32 << 10
+
+// These patterns match credentials in the URLs of a message. Their first group is the text before the credential.
+var (
+	urlUserPattern   = regexp.MustCompile(`(://)[^/?#\s"]+@`)
+	urlSecretPattern = regexp.MustCompile(`(?i)([?&](?:[\w-]*(?:(?:api|access|private|secret)[-_]?key|authorization|credentials?|password|secret|signature|token)|key|sig|auth)=)[^&#\s'")]*[^&#\s'"):]`)
+)
 
 // ErrStepInterrupted matches each [*StepInterruptedError] in [errors.Is].
 var ErrStepInterrupted = errors.New("limpet: the step was interrupted")
@@ -54,6 +61,7 @@ type StepError struct {
 	// Type is the type of the original, such as "*url.Error". Wrappers from the packages errors and fmt are skipped.
 	Type string
 	// Message is the message of the original, up to 32 KiB. The URL of a [url.Error] lacks its query, which can contain an API key.
+	// In all URLs, "***" replaces the user, the password, and parameters with names such as "token".
 	Message string
 
 	wrapped []error
@@ -154,12 +162,10 @@ func sentinelErrors() map[string]error {
 	}
 }
 
-// fingerprint returns a hash of the type and the content of an error, or "" for a nil pointer. A variable such as [io.EOF] has
+// fingerprint returns a hash of the type and the content of an error, or "" if it can't be read. A variable such as [io.EOF] has
 // another address in each process, so the copy must recognize it by its content.
 func fingerprint(err error) string {
-	if v := reflect.ValueOf(err); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
-		return ""
-	}
+	defer func() { _ = recover() }() // the target of errors.Is can be a nil pointer or a zero value, whose method Error panics
 	var code string
 	switch err := err.(type) { //nolint:errorlint // the caller walks through the chain
 	case *AppError:
@@ -230,6 +236,7 @@ func encodeStepError(err error, counters *childCounters) (text, value string) {
 		for _, query := range chain.queries {
 			message = strings.ReplaceAll(message, query, "")
 		}
+		message = urlSecretPattern.ReplaceAllString(urlUserPattern.ReplaceAllString(message, "$1***@"), "$1***")
 		return input.Cut(input.Clean(message), maxStepErrorBytes)
 	}
 	text = shorten(err.Error())

@@ -28,6 +28,8 @@ import (
 
 // pendingErrors contains the errors of one step that aren't stored yet.
 type pendingErrors struct {
+	// scope is the method or the run of the outer function that has got the errors.
+	scope   *stepScope
 	records []*limpetv1.MethodStep
 	bytes   int
 	// isOverfull is true if records lacks errors, because the cluster would refuse them anyway.
@@ -51,7 +53,7 @@ func (u stepUse) failLater(step *methodStep, record *limpetv1.MethodStep, failur
 		return copied
 	}
 	pending := cmp.Or(s.pending[step], new(pendingErrors))
-	s.pending[step] = pending
+	s.pending[step], pending.scope = pending, step.scope
 	if pending.isOverfull = pending.isOverfull || len(pending.records) >= limpetv1.MaxCallStepErrors || pending.bytes > limpetv1.MaxCallStepErrorBytes; !pending.isOverfull {
 		pending.records, pending.bytes = append(pending.records, record), pending.bytes+len(record.GetValue())
 	}
@@ -65,10 +67,10 @@ func (s *methodSteps) storePending(owner *runningStep, isDue func(*methodStep) b
 	s.storingErrors <- struct{}{}
 	defer func() { <-s.storingErrors }()
 	for {
-		step, record, isOverfull := s.firstPendingError(isDue)
+		step, record, isOverfull := s.firstPendingError(owner, isDue)
 		switch {
 		case step == nil:
-			return s.storeFailedCalls(owner)
+			return s.storeFailedCalls(owner, func(f *failedCall) limpetv1.MethodStep_Status { return s.statusBeforeWork(f, owner) })
 		case isOverfull:
 			return s.refuseUnstoredError(owner, "an error of the step "+step.title(),
 				fmt.Sprintf("a call can store only %d errors, with %d bytes together", limpetv1.MaxCallStepErrors, limpetv1.MaxCallStepErrorBytes))
@@ -86,17 +88,38 @@ func (s *methodSteps) storePending(owner *runningStep, isDue func(*methodStep) b
 
 // firstPendingError returns a step that isDue selects, with its oldest pending error. The error stays pending, so that it isn't lost
 // if its request fails.
-func (s *methodSteps) firstPendingError(isDue func(*methodStep) bool) (_ *methodStep, _ *limpetv1.MethodStep, isOverfull bool) {
+func (s *methodSteps) firstPendingError(owner *runningStep, isDue func(*methodStep) bool) (_ *methodStep, _ *limpetv1.MethodStep, isOverfull bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for step, pending := range s.pending {
 		if len(pending.records) == 0 {
 			delete(s.pending, step)
-		} else if isDue(step) {
-			return step, pending.records[0], pending.isOverfull
+		} else if isDue(step) && !pending.scope.hasGivenUp(owner) {
+			step = s.causeOfCancellation(step)
+			return step, s.pending[step].records[0], s.pending[step].isOverfull
 		}
 	}
 	return nil, nil, false
+}
+
+// causeOfCancellation returns the step whose pending error must be stored before the oldest one of step. That is step itself, unless
+// it was cancelled after an error in its scope. A later attempt needs this error to cancel the step again, even if the method only
+// retries the step that has failed. The mutex must be locked.
+func (s *methodSteps) causeOfCancellation(step *methodStep) *methodStep {
+	own := s.pending[step]
+	if own.records[0].GetStatus() == limpetv1.MethodStep_CANCELLED {
+		for other, pending := range s.pending {
+			if pending.scope == own.scope && len(pending.records) > 0 && pending.records[0].GetOrder() < own.records[0].GetOrder() {
+				return other
+			}
+		}
+	}
+	return step
+}
+
+// isKeptError reports whether an error outlasts a failed attempt, and a failed run of its outer function.
+func isKeptError(record *limpetv1.MethodStep) bool {
+	return record.GetIsKept() || record.GetStatus() == limpetv1.MethodStep_UNSTORABLE
 }
 
 // storeError stores an error that isn't the outcome of its step. If it exceeds a limit, the call fails. owner is the function that
@@ -104,7 +127,7 @@ func (s *methodSteps) firstPendingError(isDue func(*methodStep) bool) (_ *method
 func (s *methodSteps) storeError(owner *runningStep, step *methodStep, record *limpetv1.MethodStep) error {
 	s.mu.Lock()
 	step.markStoredError(record) // a request that fails can still have stored the error
-	if record.GetIsKept() && step.outer != nil && !slices.Contains(s.storedErrors[step.stepKey], record) {
+	if isKeptError(record) && step.outer != nil && !slices.Contains(s.storedErrors[step.stepKey], record) {
 		s.storedErrors[step.stepKey] = append(s.storedErrors[step.stepKey], record)
 	}
 	s.mu.Unlock()
@@ -117,12 +140,14 @@ func (s *methodSteps) storeError(owner *runningStep, step *methodStep, record *l
 
 // markStoredError notes in a step and its outer steps that the cluster has an error. The mutex of the steps must be locked.
 func (step *methodStep) markStoredError(record *limpetv1.MethodStep) {
-	if record.GetIsKept() || record.GetStatus() == limpetv1.MethodStep_UNSTORABLE {
+	if isKeptError(record) {
 		step.hasLastingError = true
-	} else if record.GetOrder() > step.lastError.GetOrder() {
+		return
+	}
+	if record.GetOrder() > step.lastError.GetOrder() {
 		step.lastError = record
 	}
-	for outer := step.outer; outer != nil && !record.GetIsKept(); outer = outer.outer {
+	for outer := step.outer; outer != nil; outer = outer.outer {
 		outer.hasPassingErrors = true
 	}
 }
@@ -132,6 +157,9 @@ func (step *methodStep) markStoredError(record *limpetv1.MethodStep) {
 func (s *methodSteps) storeUnstorable(step *methodStep, outcome *limpetv1.MethodStep, failure *StateError) error {
 	record := &limpetv1.MethodStep{Status: limpetv1.MethodStep_UNSTORABLE, DurationUs: outcome.GetDurationUs(), Order: outcome.GetOrder()}
 	record.Error, record.Value = encodeStepError(failure, s.counters(step))
+	s.mu.Lock()
+	step.scope.lastErrors[step] = record.GetOrder()
+	s.mu.Unlock()
 	if err := s.storeError(step.scope.owner, step, record); err != nil {
 		return err
 	}
@@ -150,12 +178,12 @@ func (s *methodSteps) takeStoredError(step *methodStep) *limpetv1.MethodStep {
 		return nil
 	}
 	record, prefix := queue[i], step.innerName("")
-	if !record.GetIsKept() {
+	if !isKeptError(record) {
 		s.storedErrors[step.stepKey] = slices.Delete(queue, i, i+1)
 	}
 	for key, inner := range s.storedErrors {
 		if strings.HasPrefix(key.name, prefix) {
-			s.storedErrors[key] = slices.DeleteFunc(inner, func(e *limpetv1.MethodStep) bool { return !e.GetIsKept() && e.GetOrder() < record.GetOrder() })
+			s.storedErrors[key] = slices.DeleteFunc(inner, func(e *limpetv1.MethodStep) bool { return !isKeptError(e) && e.GetOrder() < record.GetOrder() })
 		}
 	}
 	step.markStoredError(record)

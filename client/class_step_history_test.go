@@ -190,6 +190,7 @@ func TestCopyOfAnErrorMatchesItsVariables(t *testing.T) {
 			for target, want := range map[error]bool{
 				io.EOF: true, declined: true, final: true, io.ErrClosedPipe: true,
 				io.ErrUnexpectedEOF: false, &limpet.AppError{Code: "other", Message: "m"}: false, (*limpet.AppError)(nil): false, context.Canceled: false,
+				new(bankError): false, // its method Error panics
 			} {
 				if errors.Is(err, target) != want {
 					t.Errorf("attempt %d: errors.Is(%#v) is %t", ctx.RetryCount(), target, !want)
@@ -205,6 +206,7 @@ func TestEachAttemptGetsTheSameCopyOfAnyError(t *testing.T) {
 	rich := &url.Error{Op: "Post", URL: "https://bank.invalid/pay?key=secret", Err: &fs.PathError{Op: "open", Path: "p", Err: syscall.ENOENT}}
 	for want, failure := range map[string]error{
 		`*url.Error pay: Post "https://bank.invalid/pay": open p: ` + syscall.ENOENT.Error() + " true": fmt.Errorf("pay: %w", rich),
+		"*errors.errorString GET https://***@bank/pay?id=7&api_key=***: EOF false":                     errors.New("GET https://ann:secret@bank/pay?id=7&api_key=secret: EOF"),
 		"*errors.errorString a?b false":                                           errors.New("a\xffb"),
 		"*errors.errorString an error of the type *url.Error can't be read false": (*url.Error)(nil),
 		"*errors.errorString " + strings.Repeat("x", 100):                         errors.New(strings.Repeat("x", 1<<20)),
@@ -319,6 +321,25 @@ func TestCancelledStepWaitsForItsCancellationInLaterAttempts(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestErrorThatHasCancelledAStepIsStoredWithTheCancellation(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		b, ran := newStepBed(t), new(journal)
+		b.cluster.KillWorkerAfterStep("a")
+		wantNoError(t, b.call(func(method limpet.Context, _ *stepper) error {
+			ctx, cancel := context.WithCancel(method)
+			defer cancel()
+			var group sync.WaitGroup
+			group.Go(func() { _ = do(ctx, "b", func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }) })
+			if ran.step(ctx, "a", errInjected) != nil {
+				cancel()
+			}
+			group.Wait()
+			return ran.step(method, "a", nil, limpet.Retry())
+		}))
+		ran.want(t, "a, a")
+	})
 }
 
 func TestStoredResultIsReturnedAfterTheEndOfTheContext(t *testing.T) {

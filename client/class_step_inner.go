@@ -150,6 +150,12 @@ func (scope *stepScope) isOutlived() bool {
 	return scope.owner != nil && (scope.hasEnded || scope.owner.scope.isOutlived())
 }
 
+// hasGivenUp reports whether the scope has failed, and the work in the function of next isn't its own. Such work is no reaction to the
+// scope's errors, so a retry may still run their steps again. The mutex of the steps must be locked.
+func (scope *stepScope) hasGivenUp(next *runningStep) bool {
+	return scope.hasFailed && scope.owner != next
+}
+
 // checkOpen returns an error if no further step can begin in a scope.
 func (s *methodSteps) checkOpen(scope *stepScope) error {
 	s.mu.Lock()
@@ -160,7 +166,7 @@ func (s *methodSteps) checkOpen(scope *stepScope) error {
 	return nil
 }
 
-// checkNesting returns an error if the cluster can't store an inner step. The steps must be loaded.
+// checkNesting returns an error if the cluster can't store an inner step.
 func (s *methodSteps) checkNesting(step *methodStep) error {
 	if step.outer == nil {
 		return nil
@@ -177,6 +183,7 @@ func (s *methodSteps) checkNesting(step *methodStep) error {
 func (s *methodSteps) endScope(scope *stepScope, hasFailed bool) error {
 	s.mu.Lock()
 	scope.isClosed, scope.hasFailed = true, hasFailed
+	s.announceChange()
 	running := maps.Clone(scope.running)
 	s.mu.Unlock()
 	if len(running) > 0 {
@@ -217,7 +224,7 @@ func (s *methodSteps) endMethod(failure error) error {
 		failure = s.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
 	}
 	if failure == nil && s.task.Err() == nil && announces(s.task, limpetv1.MetadataPinSteps) {
-		failure = s.load(s.task)
+		failure = s.load()
 	}
 	if refusal := s.checkRefusal(nil); refusal != nil {
 		return refusal

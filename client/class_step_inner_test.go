@@ -134,6 +134,28 @@ func TestEachRunOfAnOuterFunctionGetsItsKeptInnerErrors(t *testing.T) {
 	}
 }
 
+func TestInnerFunctionWhoseResultCannotBeStoredRunsOnce(t *testing.T) {
+	for _, isKilled := range []bool{false, true} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b, ran := newStepBed(t), new(journal)
+			if isKilled {
+				b.cluster.KillWorkerAfterStep("refresh")
+			}
+			wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+				for _, failure := range []error{errInjected, nil} {
+					_ = do(ctx, "tool", func(ctx context.Context) error {
+						_, _ = limpet.Step(ctx, "card", func(context.Context) (any, error) { ran.add("card"); return func() {}, nil })
+						return errors.Join(ran.step(ctx, "wallet", nil), failure)
+					}, limpet.Retry())
+					_, _ = stepWithResult(ctx, "refresh", 1)
+				}
+				return nil
+			}))
+			ran.want(t, "card, wallet")
+		})
+	}
+}
+
 func TestStoredErrorOfAnOuterStepDiscardsItsIndependentInnerErrors(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b, ran := newStepBed(t), new(journal)

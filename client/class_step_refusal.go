@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -43,7 +42,7 @@ func (s *methodSteps) checkRefusal(owner *runningStep) error {
 	return owner.deny(s.refusal)
 }
 
-// deny returns err, and marks a function and its outer functions as incomplete, because a step or call of theirs hasn't run. r is
+// deny returns err, and marks a function and its outer functions as incomplete, because a step or call of theirs has no answer. r is
 // nil for the method. The mutex of the steps must be locked.
 func (r *runningStep) deny(err error) error {
 	for ; r != nil; r = r.scope.owner {
@@ -52,7 +51,20 @@ func (r *runningStep) deny(err error) error {
 	return err
 }
 
-// checkComplete returns an error if the outcome of a function must not be stored, because it depends on a refusal. failure is the
+// denyAfterCancellation returns the error of a step or a call with ctx. If the attempt is cancelled, the function of ctx stores no
+// late result, because it may take this error for a failure although the work has taken effect.
+func denyAfterCancellation(ctx context.Context, err error) error {
+	if task := taskOf(ctx); task != nil && task.step != nil {
+		if s := methodStepsOf(task); s.isCancelled() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return task.step.deny(err)
+		}
+	}
+	return err
+}
+
+// checkComplete returns an error if the outcome of a function must not be stored, because it depends on a denial. failure is the
 // function's error, or nil.
 func (s *methodSteps) checkComplete(run *runningStep, failure error) error {
 	if refusal := s.checkRefusal(nil); refusal != nil && errors.Is(failure, refusal) {
@@ -113,14 +125,18 @@ func (s *methodSteps) checkName(u stepUse) error {
 }
 
 // awaitEarlierWork refuses new at-most-once work while earlier attempts have begun such work that this attempt hasn't asked for,
-// because the new work may be the same under another name. It returns nil if ctx ends first.
+// because the new work may be the same under another name. It returns nil if ctx is cancelled first, because the branch that
+// would have asked is often cancelled too. A deadline doesn't end the wait, or the method would pay again with its fallback.
 //
 //nolint:contextcheck // checkAttempt checks the context of the method
 func (s *methodSteps) awaitEarlierWork(ctx context.Context, owner *runningStep, title string) error {
 	var timeout <-chan time.Time
-	for hasTimedOut := false; ; {
+	for hasTimedOut, done := false, ctx.Done(); ; {
 		unasked, command, changed := s.findUnaskedWork()
 		if err := s.checkRefusal(owner); err != nil || unasked == "" {
+			return err
+		}
+		if err := s.checkEnclosingScopes(owner); err != nil {
 			return err
 		}
 		if hasTimedOut {
@@ -135,12 +151,32 @@ func (s *methodSteps) awaitEarlierWork(ctx context.Context, owner *runningStep, 
 		case <-changed:
 		case <-timeout:
 			hasTimedOut = true
-		case <-ctx.Done():
-			return nil
+		case <-done:
+			if done = nil; !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				return nil
+			}
 		case <-s.task.Done():
 			return s.checkAttempt()
 		}
 	}
+}
+
+// checkEnclosingScopes returns an error if the function of owner, an outer function or the method has failed. It will then never ask
+// for the earlier work, and a refusal would cost the call its retries. The functions in between store no outcome.
+func (s *methodSteps) checkEnclosingScopes(owner *runningStep) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	failed := s.scopeOf(owner)
+	for ; !failed.hasFailed; failed = failed.owner.scope {
+		if failed.owner == nil {
+			return nil
+		}
+	}
+	err := failed.closedError()
+	for r := owner; r != failed.owner; r = r.scope.owner {
+		r.denial = err
+	}
+	return err
 }
 
 // findUnaskedWork describes an at-most-once step or call of an earlier attempt that this attempt hasn't asked for, or returns "".
@@ -179,5 +215,5 @@ func (s *methodSteps) announceChange() {
 
 // isAtMostOnceRecord reports whether a stored step shows that at-most-once work has begun.
 func isAtMostOnceRecord(step *limpetv1.MethodStep) bool {
-	return step.GetIsAtMostOnce() || slices.Contains([]limpetv1.MethodStep_Status{limpetv1.MethodStep_STARTED, limpetv1.MethodStep_FAILED}, step.GetStatus())
+	return step.GetIsAtMostOnce() || step.GetStatus() == limpetv1.MethodStep_STARTED || step.GetStatus() == limpetv1.MethodStep_FAILED
 }

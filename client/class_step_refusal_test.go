@@ -149,6 +149,49 @@ func TestRenamedAtMostOnceStepIsRefused(t *testing.T) {
 	})
 }
 
+func TestDeadlineDoesNotLetARenamedAtMostOnceStepTakeItsFallback(t *testing.T) {
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b, ran := newStepBed(t), new(journal)
+		b.cluster.KillWorkerAfterStep("card 0")
+		wantCode(t, b.call(func(method limpet.Context, _ *stepper) error {
+			ctx, cancel := context.WithTimeout(method, time.Second)
+			defer cancel()
+			if ran.step(ctx, fmt.Sprint("card ", method.RetryCount()), nil, limpet.AtMostOnce()) != nil {
+				return ran.step(method, "wallet", nil)
+			}
+			return nil
+		}), limpet.CodeStepRefused, `has begun the step "card 0"`)
+		ran.want(t, "card 0")
+	})
+}
+
+func TestMethodThatFailsBeforeItAsksForEarlierWorkKeepsItsRetry(t *testing.T) {
+	for name, isInner := range map[string]bool{"step": false, "inner step": true} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, 11*time.Second, func(t *testing.T) {
+				b, ran := newStepBed(t), new(journal)
+				b.cluster.KillWorkerAfterStep("pay")
+				fee := func(ctx context.Context) error { return ran.step(ctx, "fee", nil, limpet.AtMostOnce()) }
+				branch := fee
+				if isInner {
+					branch = func(ctx context.Context) error {
+						return do(ctx, "tool", func(ctx context.Context) error { _ = fee(ctx); return nil })
+					}
+				}
+				wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+					if ctx.RetryCount() == 1 {
+						go func() { _ = branch(ctx) }()
+						time.Sleep(time.Second)
+						return errInjected
+					}
+					return errors.Join(ran.step(ctx, "pay", nil, limpet.AtMostOnce()), branch(ctx))
+				}))
+				ran.want(t, "pay, fee")
+			})
+		})
+	}
+}
+
 func TestNewAtMostOnceStepWaitsUntilTheEarlierOnesAreAskedFor(t *testing.T) {
 	testkit.Within(t, 3*time.Second, func(t *testing.T) {
 		b, ran := newStepBed(t), new(journal)

@@ -41,7 +41,7 @@ type runningStep struct {
 	text streamedText
 	// ownCalls numbers the calls of methods from the start, so that each run of the function finds the calls of earlier runs.
 	ownCalls callCounter
-	// denial is set if a step or a call of the function was refused. The mutex of the steps protects it.
+	// denial is set if a step or a call of the function was refused, or ended with the attempt. The mutex of the steps protects it.
 	denial error
 
 	mu sync.Mutex
@@ -63,12 +63,17 @@ func newRunningStep(step *methodStep) *runningStep {
 	return run
 }
 
-// setID derives the ID of a step from the ID of its call, and the numbers of its child runs from that ID.
+// setID derives the ID of a step from the ID of its call.
 func (step *methodStep) setID(call uuid.UUID) {
-	const firstNumber, numbers = 1 << 30, 1 << 29
 	step.id = step.idIn(call)
-	step.childCount.Store(firstNumber + int32(binary.BigEndian.Uint32(step.id[:])%numbers))
+	step.childCount.Store(step.firstChildIndex())
 	step.calls.stepID = step.id.String()
+}
+
+// firstChildIndex derives the numbers of the step's child runs from its ID.
+func (step *methodStep) firstChildIndex() int32 {
+	const firstNumber, numbers = 1 << 30, 1 << 29
+	return firstNumber + int32(binary.BigEndian.Uint32(step.id[:])%numbers)
 }
 
 // childCounters is the position of a step in its runs of workflows and its calls of shared methods, which each run of the function

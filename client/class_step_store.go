@@ -83,8 +83,7 @@ type methodStep struct {
 
 	outer *methodStep // nil for a step of the method
 	id    uuid.UUID
-	// childCount and calls continue in each run of the function; see [childCounters]. hasCalls is true once it has called a method.
-	hasCalls   atomic.Bool
+	// childCount and calls continue in each run of the function; see [childCounters].
 	childCount atomic.Int32
 	calls      callCounter
 
@@ -218,34 +217,22 @@ func (s *methodSteps) find(step *methodStep) (stored *limpetv1.MethodStep, _ err
 	return stored, nil
 }
 
-// loadAnnounced is like load, but asks no node if the assignment announces no steps and no calls.
-func (s *methodSteps) loadAnnounced() error {
-	if !s.hasEarlierWork {
-		return nil
-	}
-	return s.load(s.task)
-}
-
 // load reads the steps and the calls of earlier attempts, unless it has read them before.
-func (s *methodSteps) load(ctx context.Context) error {
-	select {
-	case s.loading <- struct{}{}:
-		defer func() { <-s.loading }()
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+func (s *methodSteps) load() error {
+	s.loading <- struct{}{}
+	defer func() { <-s.loading }()
 	if s.isLoaded {
 		return nil
 	}
 	var steps []*limpetv1.MethodStep
 	for after, hasMore := int64(0), s.task.scope.shared == nil; hasMore; hasMore = after != 0 { // a shared method has only calls
-		page, err := s.loadPage(ctx, after, false)
+		page, err := s.loadPage(after, false)
 		if err != nil {
 			return err
 		}
 		steps, after = append(steps, page.GetSteps()...), page.GetNext()
 	}
-	calls, err := s.loadCalls(ctx)
+	calls, err := s.loadCalls()
 	if err != nil {
 		return err
 	}
@@ -278,17 +265,17 @@ func (s *methodSteps) confirmAttempt() (err error) {
 	age := time.Since(s.confirmed)
 	s.mu.Unlock()
 	if age > maxConfirmationAge {
-		_, err = s.loadPage(s.task, 0, true)
+		_, err = s.loadPage(0, true)
 	}
 	return err
 }
 
-func (s *methodSteps) loadPage(ctx context.Context, after int64, onlyCheck bool) (page *limpetv1.LoadStepsResponse, _ error) {
+func (s *methodSteps) loadPage(after int64, onlyCheck bool) (page *limpetv1.LoadStepsResponse, _ error) {
 	a := s.task.action
 	request := &limpetv1.LoadStepsRequest{
 		TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), After: after, OnlyCheck: onlyCheck, WithErrors: true,
 	}
-	err := s.send(ctx, "load the steps of the call", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
+	err := s.send(s.task, "load the steps of the call", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
 		page, err = node.LoadSteps(ctx, request)
 		return page.GetIsStale(), err
 	})
@@ -312,6 +299,9 @@ func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlie
 // putOutcome is like put, and adds as many of the function's chunks as fit, because a step must not fail for its text.
 func (s *methodSteps) putOutcome(run *runningStep, outcome *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, err error) {
 	if err := s.storeErrorsWithCalls(run); err != nil {
+		return nil, err
+	}
+	if err := s.storeFailedCalls(run.scope.owner, func(f *failedCall) limpetv1.MethodStep_Status { return f.statusBeforeOutcome(run) }); err != nil {
 		return nil, err
 	}
 	const reserveBytes = 256 // for the header of the field, and the fields of a late result

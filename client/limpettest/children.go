@@ -71,7 +71,7 @@ func (n *node) reviewChildren(r *run) bool {
 		return len(children) > 0
 	}
 	for name, child := range children {
-		if child.failure != "" || r.timer != nil && continuesCall { // only the next try of a timer repeats cancelled children
+		if child.failure != "" || continuesCall { // another attempt of the same run finds its cancelled children
 			n.releaseChild(r, name, child)
 		}
 	}
@@ -154,6 +154,9 @@ func (s memberService) LoadChildKeys(_ context.Context, request *limpetv1.LoadCh
 			return
 		}
 		for name, child := range s.childrenOf(r) {
+			if strings.HasPrefix(name.key, limpetv1.HookChildKeyPrefix) {
+				continue
+			}
 			res.Children = append(res.Children, &limpetv1.ChildKeyInfo{
 				Workflow: child.workflow, Key: name.key, RunId: child.id, IsContinued: child.isContinued, IsAtMostOnce: child.runsAtMostOnce(),
 			})
