@@ -36,13 +36,15 @@ type Method[In, Out any] struct {
 	workflow    *workflow
 	class, name string
 	problem     error
+	// isForeign is true if another program declares the method, so that only the cluster knows its options.
+	isForeign bool
 }
 
 // NewCaller returns a [Method] for a class that another program declares, in any language. If that program has a namespace,
 // it is part of the class's name.
 func NewCaller[In, Out any](c *Client, class, method string) *Method[In, Out] {
 	return &Method[In, Out]{
-		workflow: newWorkflow(c, class+"."+method), class: class, name: method,
+		workflow: newWorkflow(c, class+"."+method), class: class, name: method, isForeign: true,
 		problem: errors.Join(checkName("the name of the class", class), checkName("the name of the method", method)),
 	}
 }
@@ -181,7 +183,15 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 			identity = fmt.Appendf(nil, "%s %q", argument, *text)
 		}
 		counter := parent.classCalls
-		if parent.step != nil && m.workflow.classOptions.GetShared() { // it only reads, so a retry of the step asks anew
+		isShared := m.workflow.classOptions.GetShared()
+		if parent.step != nil && m.isForeign {
+			options, err := methodStepsOf(parent).methodOptions(m.workflow.request.GetName()) //nolint:contextcheck // see class_step_store.go
+			if err != nil && parent.attempt.Err() == nil {                                    // a cancelled attempt can still try to clean up with a call
+				return nil, denyAfterCancellation(ctx, err)
+			}
+			isShared = options.GetIsShared()
+		}
+		if parent.step != nil && isShared { // it only reads, so a retry of the step asks anew
 			counter = &parent.step.calls
 		}
 		childKey := counter.nextKey(m.workflow.request.GetName(), key, identity)

@@ -43,7 +43,7 @@ func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = tr
 
 // Retry allows [Step] to use the name of a step that has failed, because it is the same work. The step keeps its [StepID] and finds
 // its inner steps and its calls of other keys. A call whose failure has ended the function is continued. A shared method is called
-// anew, unless its [Method] comes from [NewCaller]. Pass the option in each round of a retry loop.
+// anew. Pass the option in each round of a retry loop.
 func Retry() StepOption { return func(o *stepOptions) { o.isRetry = true } }
 
 // Independent declares that the method's later steps and calls don't depend on the error of this [Step], as with one of many mails.

@@ -128,15 +128,27 @@ func (s *methodSteps) askForCall(ctx context.Context, owner *runningStep, name c
 	if unasked, _, _ := s.findUnaskedWork(); unasked == "" || earlier != nil && !earlier.GetIsContinued() {
 		return nil
 	}
-	var method *limpetv1.GetMethodResponse
-	err := s.send(s.task, "read the options of a method", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
-		method, err = node.GetMethod(ctx, &limpetv1.GetMethodRequest{Workflow: name.workflow})
-		return false, err
-	})
+	method, err := s.methodOptions(name.workflow)
 	if err != nil || !method.GetIsAtMostOnce() {
 		return err
 	}
 	return s.awaitEarlierWork(ctx, owner, "call "+call.title)
+}
+
+// methodOptions asks a node for the options of a called method, once in each attempt.
+func (s *methodSteps) methodOptions(workflow string) (method *limpetv1.GetMethodResponse, _ error) {
+	known, _ := s.calledMethods.Load(workflow)
+	if method, ok := known.(*limpetv1.GetMethodResponse); ok {
+		return method, nil
+	}
+	err := s.send(s.task, "read the options of a method", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, err error) {
+		method, err = node.GetMethod(ctx, &limpetv1.GetMethodRequest{Workflow: workflow})
+		return false, err
+	})
+	if err == nil {
+		s.calledMethods.Store(workflow, method)
+	}
+	return method, err
 }
 
 // loadCalls reads the calls of earlier attempts, if the assignment announces some.

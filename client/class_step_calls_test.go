@@ -33,6 +33,7 @@ func newCallBed(t *testing.T, opts ...limpet.Option) *callBed {
 	execute := func(s *stepper, ctx limpet.Context, _ int) (struct{}, error) { return struct{}{}, b.bodies[s.Key](ctx) }
 	b.run, b.retried = limpet.NewMethod(class, "run", execute), limpet.NewMethod(class, "retried", execute, limpet.WithRetries(1))
 	b.once = limpet.NewMethod(class, "once", execute, limpet.WithAtMostOnce())
+	limpet.NewMethod(class, "peek", execute, limpet.WithShared())
 	b.bodies["card"] = func(limpet.Context) error { b.add("card"); return errInjected }
 	b.bodies["wallet"] = func(limpet.Context) error { b.add("wallet"); return nil }
 	b.cluster.StartWorker(limpet.WithClasses(class))
@@ -222,6 +223,22 @@ func TestRetriedStepFindsItsCallsAndContinuesAFailedOne(t *testing.T) {
 				return nil
 			}))
 			b.want(t, "wallet, card, pay, mail, refresh, mail")
+		})
+	}
+}
+
+func TestRetriedStepCallsOnlyTheSharedMethodsOfAnotherProgramAnew(t *testing.T) {
+	for method, want := range map[string]string{"peek": "wallet, wallet", "run": "wallet"} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newCallBed(t)
+			foreign := limpet.NewCaller[int, struct{}](b.cluster.Client(), "shop", method)
+			wantNoError(t, b.order(func(ctx limpet.Context) error {
+				for range 2 {
+					_ = do(ctx, "poll", func(ctx context.Context) error { _, _ = foreign.Call(ctx, "wallet", 0); return errInjected }, limpet.Retry())
+				}
+				return nil
+			}))
+			b.want(t, want)
 		})
 	}
 }

@@ -52,6 +52,8 @@ type methodSteps struct {
 	earlierCalls map[childName]*earlierCall
 	failedCalls  []*failedCall
 	stepsByID    map[string]stepKey
+	// calledMethods contains the answers of methodOptions, by the name of the workflow. It needs no mutex.
+	calledMethods sync.Map
 	// unaskedSteps and unaskedCalls contain the at-most-once work of earlier attempts that this attempt may not have asked for.
 	// changed is nil unless new work is waiting for them. See class_step_refusal.go.
 	unaskedSteps []stepKey

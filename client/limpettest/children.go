@@ -167,8 +167,10 @@ func (s memberService) LoadChildKeys(_ context.Context, request *limpetv1.LoadCh
 }
 
 func (s memberService) GetMethod(_ context.Context, request *limpetv1.GetMethodRequest) (*limpetv1.GetMethodResponse, error) {
-	return &limpetv1.GetMethodResponse{IsAtMostOnce: s.read(func() bool {
+	res := &limpetv1.GetMethodResponse{}
+	s.update(func() {
 		w := s.workflows[request.GetWorkflow()]
-		return keySpaceOf(w) != "" && isAtMostOnce(w.GetTasks()[0])
-	})}, nil
+		res.IsAtMostOnce, res.IsShared = keySpaceOf(w) != "" && isAtMostOnce(w.GetTasks()[0]), s.classOptions[request.GetWorkflow()].GetShared()
+	})
+	return res, nil
 }

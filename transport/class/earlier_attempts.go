@@ -83,7 +83,11 @@ func (s *Service) GetMethod(ctx context.Context, r *limpetv1.GetMethodRequest) (
 	}
 	view := s.Cluster.Backend.View()
 	flow, exists := view.Workflow(tenant, r.GetWorkflow())
-	return &limpetv1.GetMethodResponse{IsAtMostOnce: exists && fsm.IsAtMostOnceMethod(view.MustVersion(flow.Latest))}, nil
+	if !exists {
+		return &limpetv1.GetMethodResponse{}, nil
+	}
+	latest := view.MustVersion(flow.Latest)
+	return &limpetv1.GetMethodResponse{IsAtMostOnce: fsm.IsAtMostOnceMethod(latest), IsShared: latest.SharedMethod}, nil
 }
 
 // ReportUnusedSteps marks steps as unused, warns in the log of their call, and counts them.

@@ -3483,8 +3483,9 @@ func (x *GetMethodRequest) GetWorkflow() string {
 
 type GetMethodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// False also if no worker has registered the method.
+	// Both are false if no worker has registered the method.
 	IsAtMostOnce  bool `protobuf:"varint,1,opt,name=is_at_most_once,json=isAtMostOnce,proto3" json:"is_at_most_once,omitempty"`
+	IsShared      bool `protobuf:"varint,2,opt,name=is_shared,json=isShared,proto3" json:"is_shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3522,6 +3523,13 @@ func (*GetMethodResponse) Descriptor() ([]byte, []int) {
 func (x *GetMethodResponse) GetIsAtMostOnce() bool {
 	if x != nil {
 		return x.IsAtMostOnce
+	}
+	return false
+}
+
+func (x *GetMethodResponse) GetIsShared() bool {
+	if x != nil {
+		return x.IsShared
 	}
 	return false
 }
@@ -5286,9 +5294,10 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\fis_continued\x18\x04 \x01(\bR\visContinued\x12%\n" +
 	"\x0fis_at_most_once\x18\x05 \x01(\bR\fisAtMostOnce\".\n" +
 	"\x10GetMethodRequest\x12\x1a\n" +
-	"\bworkflow\x18\x01 \x01(\tR\bworkflow\":\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"W\n" +
 	"\x11GetMethodResponse\x12%\n" +
-	"\x0fis_at_most_once\x18\x01 \x01(\bR\fisAtMostOnce\"t\n" +
+	"\x0fis_at_most_once\x18\x01 \x01(\bR\fisAtMostOnce\x12\x1b\n" +
+	"\tis_shared\x18\x02 \x01(\bR\bisShared\"t\n" +
 	"\x0ePutNoteRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +

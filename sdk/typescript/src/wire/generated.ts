@@ -936,6 +936,7 @@ export interface GetMethodRequest {
 
 export interface GetMethodResponse {
   isAtMostOnce: boolean;
+  isShared: boolean;
 }
 
 export interface PutNoteRequest {
@@ -1893,6 +1894,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ],
   GetMethodResponse: [
     [1, 'isAtMostOnce', 'bool', 'single'],
+    [2, 'isShared', 'bool', 'single'],
   ],
   PutNoteRequest: [
     [1, 'taskRunId', 'string', 'single'],

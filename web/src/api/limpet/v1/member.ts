@@ -530,8 +530,9 @@ export interface GetMethodRequest {
 }
 
 export interface GetMethodResponse {
-  /** False also if no worker has registered the method. */
+  /** Both are false if no worker has registered the method. */
   isAtMostOnce: boolean;
+  isShared: boolean;
 }
 
 /**
