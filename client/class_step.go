@@ -370,7 +370,7 @@ func (s *methodSteps) storeResult(run *runningStep, outcome *limpetv1.MethodStep
 		return nil, result.unstorable
 	}
 	outcome.Value = result.value
-	if earlier, err = s.putOutcome(run, outcome); err != nil && s.isCancelled() {
+	if earlier, err = s.putOutcome(run, outcome); err != nil && s.isCancelled() && !s.dependsOnPendingFailure(run) {
 		s.putLate(run.methodStep, outcome)
 	}
 	return earlier, err

@@ -309,6 +309,13 @@ func (f *failedCall) statusBeforeOutcome(run *runningStep) limpetv1.MethodStep_S
 	return 0
 }
 
+// dependsOnPendingFailure reports whether a late result of run would be stored without a failure on which it can depend.
+func (s *methodSteps) dependsOnPendingFailure(run *runningStep) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.failedCalls, func(f *failedCall) bool { return !f.isSettled.Load() && f.statusBeforeOutcome(run) != 0 })
+}
+
 // storeFailedCalls settles the pending failures for which statusOf, which runs with the mutex locked, doesn't return 0. owner is as
 // in storeError.
 func (s *methodSteps) storeFailedCalls(owner *runningStep, statusOf func(*failedCall) limpetv1.MethodStep_Status) error {

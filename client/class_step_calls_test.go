@@ -107,6 +107,28 @@ func TestFailureOfACallStaysIfAStepThatHasOnlyAwaitedItGetsAResult(t *testing.T)
 	}
 }
 
+func TestLateResultIsDroppedIfTheFailureBehindItIsNotStored(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		b := newCallBed(t)
+		b.bodies["card"] = func(limpet.Context) error { b.add("card"); return errorIf(b.String() == "card") }
+		wantNoError(t, b.order(func(method limpet.Context) error {
+			card, _ := b.run.Start(method, "card", 0)
+			isPaid, err := limpet.Step(method, "wait", func(ctx context.Context) (bool, error) {
+				_, err := card.Result(ctx)
+				if method.RetryCount() == 0 {
+					<-ctx.Done()
+				}
+				return err == nil, nil
+			})
+			if err == nil && !isPaid {
+				err = b.call(method, "wallet")
+			}
+			return err
+		}))
+		b.want(t, "card, card")
+	})
+}
+
 func TestCancelledCallIsContinuedUnlessItsCallerHasGoneOn(t *testing.T) {
 	for want, fallsBack := range map[string]bool{"card, wallet": true, "card, card": false} {
 		for _, isTimer := range []bool{true, false} {
@@ -347,7 +369,7 @@ func TestFailureNamesTheStoredAnswersAndTheCures(t *testing.T) {
 			}
 			note := []string{
 				`stored error of the step "reserve"`, "outcome of the call shop/wallet run (run ", "a retry is enough",
-				"Independent", "forget 'reserve' --", "The call may have taken effect", "forget --call ", "only if it has had no effect",
+				"Independent", "forget 'reserve' --", "forget --call ", "only if the work has had no effect",
 			}
 			got, _ := errors.AsType[*limpet.RunError](b.order(body))
 			if synctest.Wait(); got.Code != declined.Code {

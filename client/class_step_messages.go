@@ -98,17 +98,23 @@ func describeAnswers(steps []notedStep, calls []*childCall) string {
 		callNames = append(callNames, fmt.Sprintf("%s (run %s)", call.title, call.runID))
 	}
 	if len(steps) > 0 {
-		answers = append(answers, "the stored error of the step "+strings.Join(stepNames, ", ")+", whose function didn't run again")
+		answers = append(answers, listAnswers("stored error", "step", stepNames))
 	}
 	if len(calls) > 0 {
-		answers = append(answers, "the earlier outcome of the call "+strings.Join(callNames, ", ")+", which wasn't made again")
+		answers = append(answers, listAnswers("earlier outcome", "call", callNames))
 	}
-	return strings.Join(answers, ", and ")
+	return strings.Join(answers, ", and ") + ", which didn't run again"
+}
+
+func listAnswers(answer, kind string, names []string) string {
+	if len(names) > 1 {
+		answer, kind = answer+"s", kind+"s"
+	}
+	return "the " + answer + " of the " + kind + " " + strings.Join(names, ", ")
 }
 
 // listCures returns the advice of a note as sentences. The safe ways come first, because the others can repeat a payment.
 func (s *methodSteps) listCures(steps []notedStep, calls []*childCall) []string {
-	const noLaterStep = "no later step, such as a fallback or an undo, depends on its"
 	cures := []string{"If the failure has another cause, a retry is enough"}
 	isTimer := isTimerCall(s.task)
 	if isTimer {
@@ -120,17 +126,19 @@ func (s *methodSteps) listCures(steps []notedStep, calls []*childCall) []string 
 	if slices.ContainsFunc(steps, func(step notedStep) bool { return step.isAtMostOnce }) {
 		cures = append(cures, "An at-most-once step "+repeatsEffect)
 	}
-	if len(steps) > 0 {
-		ways := s.bareForgetCommand(steps[0].stepKey)
-		if slices.ContainsFunc(steps, func(step notedStep) bool { return !step.isAtMostOnce }) {
-			ways = "the option Independent or " + ways
-		}
-		cures = append(cures, "Use "+ways+" only if the step has had no effect and "+noLaterStep+" error")
-	}
+	var ways []string
+	work, answer := "step", "error"
 	if len(calls) > 0 {
-		cures = append(cures, "The call "+repeatsEffect, "Use "+s.bareForgetCallCommand(calls[len(calls)-1].runID)+
-			", or a step with the option Independent around a call that fails, only if it has had no effect and "+noLaterStep+" outcome")
+		work, answer = "work", "outcome"
+		ways = append(ways, "the option Independent (for a failed call, on a step around it)", s.bareForgetCallCommand(calls[len(calls)-1].runID))
+	} else if slices.ContainsFunc(steps, func(step notedStep) bool { return !step.isAtMostOnce }) {
+		ways = append(ways, "the option Independent")
 	}
+	if len(steps) > 0 {
+		ways = append(ways, s.bareForgetCommand(steps[0].stepKey))
+	}
+	cures = append(cures, "Use "+strings.Join(ways, " or ")+" only if the "+work+" has had no effect "+
+		"and no later step, such as a fallback or an undo, depends on its "+answer)
 	if isTimer {
 		cures = append(cures, s.timerHint())
 	}
