@@ -594,11 +594,11 @@ func runShop(t *testing.T, trial trial, killAfter int) (hasKilled bool) {
 }
 
 func TestGeneratedMethodsPayOnce(t *testing.T) {
-	checkGeneratedMethods(t, func(seed uint64) bool { return seed%4 == 0 })
+	checkGeneratedMethods(t, func(seed uint64) bool { return seed%8 == 0 })
 }
 
 func TestOtherGeneratedMethodsPayOnce_Release(t *testing.T) {
-	checkGeneratedMethods(t, func(seed uint64) bool { return seed%4 != 0 })
+	checkGeneratedMethods(t, func(seed uint64) bool { return seed%8 != 0 })
 }
 
 func checkGeneratedMethods(t *testing.T, isSelected func(seed uint64) bool) {
