@@ -422,14 +422,11 @@ export function outlivedStep(): StepScope | undefined {
   return origin instanceof StepScope && origin.hasEnded && isTimerOrPromise() ? origin : undefined;
 }
 
-/**
- * outlivedFailure returns the failed method, or the failed step of a running method, if the calling code is one of its timers
- * or promises, and it has ended.
- */
+/** outlivedFailure returns the method or step that has failed and ended, if the calling code is one of its timers or promises. */
 export function outlivedFailure(): Scope | StepScope | undefined {
   const scope = currentScope();
-  if (!scope?.hasEnded) return outlivedStep()?.chain.find((step) => step.hasEnded && step.hasFailed);
-  return !scope.isHook && scope.hasFailed && isTimerOrPromise() ? scope : undefined;
+  if (scope?.hasFailed && !scope.isHook && isTimerOrPromise()) return scope;
+  return outlivedStep()?.chain.find((step) => step.hasEnded && step.hasFailed);
 }
 
 /** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */

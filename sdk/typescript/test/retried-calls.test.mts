@@ -143,6 +143,20 @@ test('a branch that has outlived a failed step makes no call, because the retry 
   assert.deepEqual(effects, ['mail refused', 'mail', 'wallet']);
 });
 
+test('a branch of a failed step makes no call after the retry has made it and the method has returned', async (t) => {
+  const { run, effects, refuseOnce, wallet } = setUp(t);
+  const [slow, branches] = [new Gate(), [] as Promise<unknown>[]];
+  const order = () => {
+    branches.push((branches.length === 0 ? slow.opened : settle()).then(wallet));
+    return Promise.all([branches.at(-1), refuseOnce('mail')]);
+  };
+  await run('k', () => retryOnce(order));
+  slow.open();
+  const [late] = await Promise.allSettled(branches);
+  assert.deepEqual(effects, ['mail refused', 'mail', 'wallet']);
+  assert.match(String((late as PromiseRejectedResult).reason), /outlived the step 'order'/);
+});
+
 for (const end of ['fails', 'loses its worker', 'returns']) {
   test(`a branch that outlives a method that ${end} pays once, and can still call a shared method`, async (t) => {
     const { carts, register, cluster, effects, pay, callOf, wallet } = setUp(t);
