@@ -309,6 +309,19 @@ func (f *failedCall) statusBeforeOutcome(run *runningStep) limpetv1.MethodStep_S
 	return 0
 }
 
+// belongsToFailedWork reports whether the method of task has failed, or one of the step functions around task.
+func belongsToFailedWork(task *taskContext) bool {
+	hasFailed := task.scope.hasFailed.Load()
+	if s := task.scope.steps.Load(); s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for run := task.step; run != nil; run = run.scope.owner {
+			hasFailed = hasFailed || run.innerSteps.hasFailed
+		}
+	}
+	return hasFailed
+}
+
 // dependsOnPendingFailure reports whether a late result of run would be stored without a failure on which it can depend.
 func (s *methodSteps) dependsOnPendingFailure(run *runningStep) bool {
 	s.mu.Lock()

@@ -321,6 +321,21 @@ func TestAtMostOnceCallOfASkippedFunctionCountsAsAskedFor(t *testing.T) {
 	}
 }
 
+func TestGoroutineOfAFailedStepMakesNoCallAfterItsMethodHasReturned(t *testing.T) {
+	testkit.Within(t, 2*time.Second, func(t *testing.T) {
+		b, late := newCallBed(t), make(chan error)
+		wantNoError(t, b.order(func(ctx limpet.Context) error {
+			_ = do(ctx, "pay", func(ctx context.Context) error {
+				time.AfterFunc(time.Second, func() { late <- b.call(context.WithoutCancel(ctx), "wallet") })
+				return errInjected
+			})
+			return do(ctx, "pay", func(ctx context.Context) error { return b.call(ctx, "wallet") }, limpet.Retry())
+		}))
+		wantText(t, fmt.Sprint(<-late), "wait for all goroutines")
+		b.want(t, "wallet")
+	})
+}
+
 func TestAtMostOnceCallOfAnIndependentInnerStepStaysKnownAfterAKill(t *testing.T) {
 	testkit.Within(t, 10*time.Second, func(t *testing.T) {
 		b := newCallBed(t)

@@ -312,9 +312,9 @@ func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*
 	}
 	if parent := parentOf(ctx); parent != nil {
 		parent.addParent(r, t)
-	} else if task := taskOf(ctx); isCall && task != nil && task.scope.hasFailed.Load() && !w.classOptions.GetShared() {
-		return nil, NonRetryable(fmt.Errorf("limpet: the call of %s uses the context of a method that has failed or was cancelled, so a retry would repeat it: "+
-			"wait for all goroutines before the method returns, and start lasting background work in Load", r.GetName()))
+	} else if task := taskOf(ctx); isCall && task != nil && belongsToFailedWork(task) && !w.classOptions.GetShared() {
+		return nil, NonRetryable(fmt.Errorf("limpet: the call of %s uses the context of a method or step that has failed or was cancelled, so a retry would repeat it: "+
+			"wait for all goroutines before it returns, and start lasting background work in Load", r.GetName()))
 	}
 	return r, nil
 }

@@ -166,6 +166,37 @@ async def test_jobs_of_an_ended_attempt_neither_pay_nor_end_the_queue(end: str) 
     assert (payments, len(attempts)) == (["card", "fee", "bob"], 2)
 
 
+@in_virtual_time
+async def test_branch_of_a_failed_step_makes_no_call_after_its_method_has_returned() -> None:
+    app, payments, branches = limpet.App(), [], []
+
+    async def branch(seconds: int) -> None:
+        await asyncio.sleep(seconds)
+        await Shop.key("bank").wallet()
+
+    async def pay() -> None:
+        branches.append(asyncio.create_task(branch(0 if branches else 60)))
+        if len(branches) == 1:
+            raise ValueError
+        await branches[-1]
+
+    @app.stateful()
+    class Shop(limpet.Stateful):
+        async def wallet(self) -> None:
+            payments.append("wallet")
+
+        async def order(self) -> None:
+            with pytest.raises(ValueError):
+                await limpet.step("pay", pay)
+            await limpet.step("pay", pay, retry=True)
+
+    async with FakeCluster(app):
+        await Shop.key("ann").order()
+        with pytest.raises(RuntimeError, match="outlived the step 'pay'"):
+            await branches[0]
+    assert payments == ["wallet"]
+
+
 @pytest.mark.parametrize("end", ["error", "timeout"])
 @in_virtual_time
 async def test_job_of_a_failed_step_does_not_repeat_the_call_of_its_retry(end: str) -> None:

@@ -45,10 +45,8 @@ def claim_child(workflow: str, request: Request) -> NewChild | None:
     if not scope.is_open:
         if not request.method.options.shared:
             _raise_if_attempt_has_failed(scope, title)
-        if method_of(scope).is_open and (step := next((one for one in enclosing_steps(scope) if one.has_failed), None)):
-            raise RuntimeError(
-                f"the call {title} has outlived the step {step.title}, which has failed or was cancelled"
-            )
+            if step := next((one for one in enclosing_steps(scope) if one.has_failed), None):
+                raise _refuse_leftover(title, f"the step {step.title}")
         return None
     key, is_repeated = claim_key(scope, position := scope.next_position(), workflow, request)
     earlier = scope.task.earlier_children.get((workflow.lower(), key))
@@ -101,11 +99,15 @@ async def _prepare(steps: Steps, child: NewChild) -> None:
 def _raise_if_attempt_has_failed(scope: Scope, title: str) -> None:
     """Ends a parallel branch of a failed method. A retry couldn't find its further calls, and would repeat them."""
     if (method := method_of(scope)).has_failed and not method.is_open:
-        raise RuntimeError(
-            f"the call {title} has outlived its method, which has failed or was cancelled, so a retry would repeat it: "
-            "wait for all branches, as gather does with return_exceptions=True. Start lasting background work in load, "
-            "and in a shared queue use limpet.current_call().run"
-        )
+        raise _refuse_leftover(title, "its method")
+
+
+def _refuse_leftover(title: str, owner: str) -> RuntimeError:
+    return RuntimeError(
+        f"the call {title} has outlived {owner}, which has failed or was cancelled, so a retry would repeat it: "
+        "wait for all branches, as gather does with return_exceptions=True. Start lasting background work in load, "
+        "and in a shared queue use limpet.current_call().run"
+    )
 
 
 def note_start(child: NewChild | None, run_id: str) -> None:
