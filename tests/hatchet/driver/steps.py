@@ -30,7 +30,7 @@ LONG = [
 STATE_FILES = " or ".join(
     f"test_{name}.py" for name in ("attempts", "lists", "parking", "saves", "steps", "stored", "stored_promises")
 )
-REPLAY_FILES = "test_inner_steps.py or test_yielding_steps.py or test_step_"
+REPLAY_FILES = "test_inner_steps.py or test_yielding_steps.py or test_step_ or test_long_answers.py"
 
 # The scenarios of the fault lab, and how often they repeat their faults.
 LIVENESS = {
