@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { codes, reasonOf, StateError } from '../errors.js';
 import { type CurrentCall, currentCall } from '../instances/current-call.js';
 import { Steps } from '../instances/steps.js';
@@ -6,6 +7,20 @@ import type { TurnNote } from './note.mjs';
 import type { Room } from './room.mjs';
 
 const owners = new WeakMap<Scope | StepScope, Owner>();
+
+export interface RunningTool {
+  /** The owner of the tool's run. */
+  readonly owner: Owner;
+  /** notePayment notes the tool before an at-most-once step begins in it. */
+  notePayment(): Promise<void>;
+}
+
+const enclosingTools = new AsyncLocalStorage<readonly RunningTool[]>();
+
+/** runAsTool runs fn, and assigns the steps that it takes to a tool. */
+export function runAsTool<T>(tool: RunningTool, fn: () => T): T {
+  return enclosingTools.run([...(enclosingTools.getStore() ?? []), tool], fn);
+}
 
 /** Owner is one execution of a method, or of a step's function, in which agents take their steps. */
 export class Owner {
@@ -22,8 +37,8 @@ export class Owner {
   readonly waitingTurns = new Map<string, TurnNote>();
   /** The IDs of the approvals with which a tool has begun. */
   readonly usedApprovals = new Set<string>();
-  /** For each tool whose function runs here, a function that notes the tool before an at-most-once step begins. */
-  readonly runningTools = new Set<() => Promise<void>>();
+  /** The tools whose functions run here. */
+  readonly runningTools = new Set<RunningTool>();
   /** The functions that store noted turns before the commit deletes the note. A key is a History, or the Note. */
   readonly turnSavers = new Map<object, () => Promise<void>>();
   #hasReturned = false;
@@ -48,7 +63,10 @@ export class Owner {
     // A reader can leave the AI SDK's stream, or abort it, while a step runs. Nothing else would wait for that step.
     place.afterReturn = () => this.#finish();
     place.beforeAtMostOnce = async () => {
-      for (const noteTool of this.runningTools) await noteTool();
+      // A step doesn't concern a parallel tool. But a queue can hide the step's tool, and then each tool may have paid.
+      const enclosing = enclosingTools.getStore() ?? [];
+      const isKnown = enclosing.some((tool) => tool.owner === this);
+      for (const tool of this.runningTools) if (!isKnown || enclosing.includes(tool)) await tool.notePayment();
     };
   }
 

@@ -7,7 +7,7 @@ import { Channel } from './channel.mjs';
 import { decodeError, encodeError } from './error-copies.mjs';
 import type { ToolRecord } from './note.mjs';
 import { adviseOnUnknownOutcome, decisionsIn, unknownOutcomeText } from './open-calls.mjs';
-import { follow, isTimeout, Owner, type Run, type ToolOutcome } from './owner.mjs';
+import { follow, isTimeout, Owner, type Run, type RunningTool, runAsTool, type ToolOutcome } from './owner.mjs';
 import { pack, unpack } from './packing.mjs';
 import { answerTooLarge, resultTooLargeText, storedSize } from './room.mjs';
 import { describeOutcome } from './tool-results.mjs';
@@ -112,7 +112,7 @@ export function wrapTool(
 /** StoredOutcome is the value of a tool's step. `once` names the tools whose at-most-once steps have begun inside it. */
 type StoredOutcome = ({ output: unknown } | { error: string }) & { once?: string[] };
 
-class ToolCall {
+class ToolCall implements RunningTool {
   #hasYielded = false;
   #stack: string | undefined;
   /** The approval that has let this call run. */
@@ -142,7 +142,9 @@ class ToolCall {
     let outcome: ToolOutcome;
     try {
       this.#useApproval();
-      outcome = mode === 'withoutStep' ? await this.#executeDirectly() : await this.#executeStep(mode === 'atMostOnce');
+      outcome = await runAsTool(this, () =>
+        mode === 'withoutStep' ? this.#executeDirectly() : this.#executeStep(mode === 'atMostOnce'),
+      );
       outcome = await this.#addToTurn(outcome);
     } catch (error) {
       this.run.failure ??= { error };
@@ -191,10 +193,14 @@ class ToolCall {
     if (record) await this.run.note?.begin(record);
   }
 
-  readonly #notePayment = (): Promise<void> => {
+  get owner(): Owner {
+    return this.run.owner;
+  }
+
+  notePayment(): Promise<void> {
     this.#mayHavePaid = true;
     return this.#noteBegin();
-  };
+  }
 
   /** addToTurn notes an outcome, and counts its size. It returns an error in place of an outcome that doesn't fit. */
   async #addToTurn(outcome: ToolOutcome): Promise<ToolOutcome> {
@@ -216,15 +222,16 @@ class ToolCall {
     const { owner } = this.run;
     await this.#noteBegin();
     const before = owner.place.atMostOnceSteps;
-    owner.runningTools.add(this.#notePayment);
+    owner.runningTools.add(this);
     try {
       return { output: await owner.call.run(() => this.#call((result) => result)) };
     } catch (error) {
       return { error: this.#toToolError(error) };
     } finally {
-      owner.runningTools.delete(this.#notePayment);
-      // The step can also belong to a parallel tool, which is in the same turn.
-      if (owner.place.atMostOnceSteps > before) this.#addOnce([this.name]);
+      owner.runningTools.delete(this);
+      if (this.#mayHavePaid) this.#addOnce([this.name]);
+      // The step can be a stored one, whose earlier attempt has noted the tool, or belong to a parallel tool of the same turn.
+      else if (owner.place.atMostOnceSteps > before) owner.noteBegunOnce(this.options.toolCallId, [this.name]);
     }
   }
 
@@ -269,7 +276,7 @@ class ToolCall {
     const inner = Owner.of(step);
     if (atMostOnce) onceSteps.add(step);
     this.#stepId = step.id;
-    inner.runningTools.add(this.#notePayment);
+    inner.runningTools.add(this);
     await this.#noteBegin();
     let outcome: StoredOutcome;
     try {

@@ -207,6 +207,29 @@ for (const mode of ['a step', 'withoutStep']) {
   });
 }
 
+for (const mode of ['a step', 'withoutStep']) {
+  test(`a cancelled turn lacks a tool that has only run beside the payment of a tool with ${mode}`, async (t) => {
+    const [hasPaid, hasCounted] = [new Gate(), new Gate()];
+    const model = new FakeModel(() => [callOf('count', 'a'), callOf('book', 'b')]);
+    const count = toolOf(async () => {
+      await hasPaid.opened;
+      return 'counted';
+    });
+    const book = toolOf(async ({ abortSignal }) => {
+      await currentCall().step('pay', () => 'booked', { atMostOnce: true });
+      hasPaid.open();
+      await currentCall().step('receipt', () => hasCounted.open());
+      await untilAborted(abortSignal);
+    });
+    const tools = { count: withoutStep(count), book: mode === 'a step' ? book : withoutStep(book) };
+    const { key, reload } = serveChat(t, { model, tools });
+    const call = await key.chat.start(say('u1'));
+    await hasCounted.opened;
+    await cancel(call);
+    assert.deepEqual(await reload(), [['u1', 'b output-error']]);
+  });
+}
+
 /** serveEditing serves a Chat whose method `chat` can change the history first, and fails after a message that begins with 'u'. */
 function serveEditing(t: TestContext, prepare: (history: History) => unknown = () => {}) {
   const shop = new Shop();
