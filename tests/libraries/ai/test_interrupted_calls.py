@@ -187,6 +187,29 @@ async def test_a_tool_is_noted_before_its_inner_step_pays(build: Build, metadata
     assert shop.paid == [3]
 
 
+@in_loop
+async def test_a_tool_without_a_step_is_not_noted_for_the_payment_beside_it(build: Build) -> None:
+    shop, gate, has_paid = Shop(), Gate(), asyncio.Event()
+
+    @shop.agent.tool_plain
+    async def order() -> None:
+        await asyncio.sleep(0.1)
+        await limpet.step("charge", str, at_most_once=True)
+        has_paid.set()
+        await asyncio.sleep(0.1)
+        await gate.wait()
+
+    @shop.agent.tool_plain(metadata={"limpet": False})
+    async def browse() -> str:
+        await has_paid.wait()
+        return "the state has changed"
+
+    shop.script([Use("browse", id="a"), Use("order", id="b")])
+    async with open_page(shop, build) as page:
+        await cancel_at(gate, page, {"message": user("one")})
+        assert await page.outlines() == [["one"], ["|", "tool-order output-error"]]
+
+
 @pytest.mark.parametrize("size", [5, 100_000])
 @in_loop
 async def test_an_interrupted_message_keeps_the_metadata_that_fits(build: Build, size: int) -> None:

@@ -73,7 +73,8 @@ class TurnGuard(AbstractCapability[Any]):
     async def wrap_tool_execute(
         self, ctx: RunContext[Any], *, call: ToolCallPart, tool_def: ToolDefinition, args: Any, handler: Any
     ) -> Any:
-        is_once = bool((read_options(tool_def) or {}).get("at_most_once"))
+        options = read_options(tool_def)
+        is_once = bool((options or {}).get("at_most_once"))
         begun_before = self.control.begun.count(call.tool_name)
         if self.entry and (is_once or ctx.tool_call_approved):
             if not (tool := self._find_tool(ctx, call)).has_begun:  # otherwise, an earlier attempt has noted it
@@ -91,7 +92,9 @@ class TurnGuard(AbstractCapability[Any]):
 
         def note(outcome: Any, content: Any, *, has_begun: bool = True) -> None:
             has_once_step = self.control.begun.count(call.tool_name) > begun_before
-            if self.entry and (is_once or ctx.tool_call_approved or has_once_step or has_noted_step):
+            # For a tool without a step, `begun` also counts the steps of parallel tools.
+            has_paid = has_noted_step or (has_once_step and options is not False)
+            if self.entry and (is_once or ctx.tool_call_approved or has_paid):
                 tool = self._find_tool(ctx, call)
                 tool.has_begun, tool.is_once = has_begun or has_once_step or ctx.tool_call_approved, has_once_step
                 tool.outcome, tool.content = outcome, content
