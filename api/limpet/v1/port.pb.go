@@ -216,7 +216,9 @@ type PortRequest struct {
 	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Fence int64  `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
 	// The name of the port to connect to. If it is empty, the answer only describes the ports.
-	Port          string `protobuf:"bytes,5,opt,name=port,proto3" json:"port,omitempty"`
+	Port string `protobuf:"bytes,5,opt,name=port,proto3" json:"port,omitempty"`
+	// With an empty port: the answer includes the latest output of each port.
+	WithOutput    bool `protobuf:"varint,6,opt,name=with_output,json=withOutput,proto3" json:"with_output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -284,6 +286,13 @@ func (x *PortRequest) GetPort() string {
 		return x.Port
 	}
 	return ""
+}
+
+func (x *PortRequest) GetWithOutput() bool {
+	if x != nil {
+		return x.WithOutput
+	}
+	return false
 }
 
 // PortAnswer is the reply to a PortRequest. Only after CONNECTED does the stream go on, with the bytes of a TCP connection.
@@ -364,7 +373,11 @@ type PortStatus struct {
 	// The open connections from all nodes, including those that the nodes keep for later requests.
 	Connections int32 `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
 	// Why the process doesn't listen, for people: it has been starting for some seconds, or has ended. It can contain the last output.
-	Problem       string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The server gets the caller's address in Host and Origin, instead of its own address on loopback.
+	HasPublicAddress bool `protobuf:"varint,8,opt,name=has_public_address,json=hasPublicAddress,proto3" json:"has_public_address,omitempty"`
+	// The latest output of the port's processes, if the request has asked for it.
+	Output        string `protobuf:"bytes,9,opt,name=output,proto3" json:"output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -448,6 +461,20 @@ func (x *PortStatus) GetProblem() string {
 	return ""
 }
 
+func (x *PortStatus) GetHasPublicAddress() bool {
+	if x != nil {
+		return x.HasPublicAddress
+	}
+	return false
+}
+
+func (x *PortStatus) GetOutput() string {
+	if x != nil {
+		return x.Output
+	}
+	return ""
+}
+
 var File_limpet_v1_port_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_port_proto_rawDesc = "" +
@@ -457,13 +484,15 @@ const file_limpet_v1_port_proto_rawDesc = "" +
 	"TunnelData\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"|\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\x9d\x01\n" +
 	"\vPortRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x14\n" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
 	"\x05fence\x18\x04 \x01(\x03R\x05fence\x12\x12\n" +
-	"\x04port\x18\x05 \x01(\tR\x04port\"\x88\x02\n" +
+	"\x04port\x18\x05 \x01(\tR\x04port\x12\x1f\n" +
+	"\vwith_output\x18\x06 \x01(\bR\n" +
+	"withOutput\"\x88\x02\n" +
 	"\n" +
 	"PortAnswer\x127\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x1d.limpet.v1.PortAnswer.OutcomeR\aoutcome\x12+\n" +
@@ -477,7 +506,7 @@ const file_limpet_v1_port_proto_rawDesc = "" +
 	"\fUNKNOWN_PORT\x10\x04\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x05\x12\r\n" +
-	"\tNO_TUNNEL\x10\x06\"\xbf\x02\n" +
+	"\tNO_TUNNEL\x10\x06\"\x85\x03\n" +
 	"\n" +
 	"PortStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -486,7 +515,9 @@ const file_limpet_v1_port_proto_rawDesc = "" +
 	"\aprocess\x18\x04 \x01(\x0e2\x1d.limpet.v1.PortStatus.ProcessR\aprocess\x12\x1a\n" +
 	"\brestarts\x18\x05 \x01(\x05R\brestarts\x12 \n" +
 	"\vconnections\x18\x06 \x01(\x05R\vconnections\x12\x18\n" +
-	"\aproblem\x18\a \x01(\tR\aproblem\"Y\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\x12,\n" +
+	"\x12has_public_address\x18\b \x01(\bR\x10hasPublicAddress\x12\x16\n" +
+	"\x06output\x18\t \x01(\tR\x06output\"Y\n" +
 	"\aProcess\x12\x10\n" +
 	"\fPROCESS_NONE\x10\x00\x12\x14\n" +
 	"\x10PROCESS_STARTING\x10\x01\x12\x13\n" +
