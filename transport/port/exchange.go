@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -83,7 +82,7 @@ type serverConn struct {
 	inst   *instance
 	stream *tunnel.Stream
 	port   string
-	host   string // the server's address on its machine
+	server serverAddress
 	grace  time.Duration
 
 	idleSince   time.Duration
@@ -102,7 +101,7 @@ func newServerConn(g *Gateway, inst *instance, stream *tunnel.Stream, port strin
 		status = ports[0]
 	}
 	return &serverConn{
-		g: g, inst: inst, stream: stream, port: port, host: "127.0.0.1:" + strconv.Itoa(int(status.GetNumber())),
+		g: g, inst: inst, stream: stream, port: port, server: newServerAddress(status),
 		grace: time.Duration(min(max(status.GetGraceMs(), 0), limpetv1.MaxPortGrace.Milliseconds())) * time.Millisecond,
 	}
 }
@@ -233,7 +232,7 @@ func (x *exchange) run() error {
 	x.reader.Reset(conn)
 	defer x.finish(context.AfterFunc(x.ctx, x.interrupt))
 	proxy := httputil.ReverseProxy{
-		Rewrite:   func(p *httputil.ProxyRequest) { rewriteRequest(p.Out, p.In, x.to, conn.host) },
+		Rewrite:   func(p *httputil.ProxyRequest) { rewriteRequest(p.Out, p.In, x.to, conn.server) },
 		Transport: x, ModifyResponse: x.editAnswer, BufferPool: x, ErrorLog: silentLog,
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { x.err = err },
 	}
@@ -349,6 +348,9 @@ func writeRequest(conn *serverConn, out *http.Request) error {
 
 // sendInterimAnswer passes on an answer such as 103, and keeps the headers that w has for the final answer.
 func (x *exchange) sendInterimAnswer(answer *http.Response) {
+	if mapAnswer(answer.Header, x.r, x.to, x.conn.Load().server) != nil {
+		return
+	}
 	x.filter(answer.Header)
 	h := x.w.Header()
 	final := maps.Clone(h)
@@ -367,14 +369,12 @@ func (x *exchange) filter(h http.Header) {
 }
 
 // editAnswer prepares the final answer for the caller.
-func (x *exchange) editAnswer(answer *http.Response) (err error) {
+func (x *exchange) editAnswer(answer *http.Response) error {
 	source := answer.Body
 	answer.Body = http.NoBody // after an error, the reverse proxy closes the body, which would read all of it
 	h := answer.Header
-	for i, location := range h["Location"] {
-		if h["Location"][i], err = mapLocation(location, x.r, x.to, x.conn.Load().host); err != nil {
-			return err
-		}
+	if err := mapAnswer(h, x.r, x.to, x.conn.Load().server); err != nil {
+		return err
 	}
 	filterAnswer(h, x.to)
 	filterAnswer(answer.Trailer, x.to)

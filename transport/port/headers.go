@@ -2,11 +2,9 @@ package port
 
 import (
 	"encoding/base64"
-	"errors"
 	"net"
 	"net/http"
 	"net/url"
-	"path"
 	"slices"
 	"strings"
 
@@ -23,9 +21,9 @@ const (
 	sandboxPolicy = "sandbox; default-src 'none'"
 )
 
-// rewriteRequest turns the copy out of the caller's request into the request for the server at host.
-func rewriteRequest(out, in *http.Request, to *Request, host string) {
-	out.Host, out.Trailer = host, nil // trailers could repeat any header that is removed here
+// rewriteRequest turns the copy out of the caller's request into the request for the server.
+func rewriteRequest(out, in *http.Request, to *Request, server serverAddress) {
+	out.Trailer = nil // trailers could repeat any header that is removed here
 	*out.URL = url.URL{Opaque: to.Path, RawQuery: in.URL.RawQuery, ForceQuery: in.URL.ForceQuery}
 	if strings.HasPrefix(to.Path, "//") { // as an opaque part, it would get a scheme
 		out.URL.Opaque, out.URL.RawPath = "", to.Path
@@ -51,17 +49,15 @@ func rewriteRequest(out, in *http.Request, to *Request, host string) {
 		delete(h, "Cookie")
 	}
 	editValues(h, "Referer", func(referer string) string { return removeTickets(referer, to.IsPage) })
-	if origin := h["Origin"]; len(origin) == 1 && to.OwnOrigin != "" && origin[0] == to.OwnOrigin {
-		h["Origin"] = []string{"http://" + host}
+	if !server.isPublic && to.OwnOrigin != "" {
+		replaceOrigin(h, to.OwnOrigin, "http://"+server.local)
 	}
 
-	scheme := "http"
-	if strings.HasPrefix(to.OwnOrigin, "https:") || (to.OwnOrigin == "" && in.TLS != nil) {
-		scheme = "https"
-	}
-	address, _, _ := net.SplitHostPort(in.RemoteAddr)
-	names := [...]string{"X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Forwarded-Prefix", UserHeader}
-	values := []string{address, in.Host, scheme, to.Prefix, escapeUser(to.User)}
+	seen := server.seenOrigin(in, to)
+	out.Host = seen.Host
+	caller, _, _ := net.SplitHostPort(in.RemoteAddr)
+	names := [...]string{"X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Forwarded-Port", "X-Forwarded-Prefix", UserHeader}
+	values := []string{caller, seen.Host, seen.Scheme, portOf(&seen), to.Prefix, escapeUser(to.User)}
 	for i, name := range names {
 		if values[i] != "" {
 			h[name] = values[i : i+1 : i+1]
@@ -76,7 +72,8 @@ func isReservedForNode(name string) bool {
 			return true
 		}
 	}
-	for _, whole := range [...]string{"forwarded", "x-real-ip", "proxy-authorization"} {
+	// Proxies before the node add some of these, from which a server would learn a second scheme or host.
+	for _, whole := range [...]string{"forwarded", "x-real-ip", "x-scheme", "x-url-scheme", "x-original-host", "front-end-https", "proxy-authorization"} {
 		if len(name) == len(whole) && hasNamePrefix(name, whole) {
 			return true
 		}
@@ -239,69 +236,4 @@ func sandboxAnswer(h http.Header) {
 			}
 		}
 	}
-}
-
-var errLocationOutside = errors.New("its header Location leads to a path of the node outside of this port")
-
-// mapLocation converts a Location of the server at host to an address for the caller of r.
-//
-// Under a prefix, it returns an error for an address at the node outside of the prefix. Clients follow a redirect to the same host with
-// their token, so the server could make them call the API.
-func mapLocation(location string, r *http.Request, to *Request, host string) (string, error) {
-	_, number, _ := strings.Cut(host, ":")
-	for _, own := range [...]string{"http://" + host, "https://" + host, "http://localhost:" + number, "//" + host} {
-		if rest, ok := cutPathPrefix(location, own); ok {
-			if location = "/" + strings.TrimPrefix(rest, "/"); strings.HasPrefix(location, "//") {
-				location = "/." + location // otherwise, the path would become a host
-			}
-			break
-		}
-	}
-	if to.IsPage {
-		return location, nil
-	}
-	isRootPath := strings.HasPrefix(location, "/") && !strings.HasPrefix(location, "//")
-	if _, hasPrefix := cutPathPrefix(location, to.Prefix); isRootPath && !hasPrefix { // the server may know its prefix
-		location = to.Prefix + location
-	}
-	// If the caller's path ends with the port's name, a relative path would replace that name.
-	if u, err := url.Parse(location); err == nil && !u.IsAbs() && u.Host == "" && u.Path != "" && !isRootPath && !strings.HasSuffix(RawPath(r.URL), to.Path) {
-		location = to.Prefix + "/" + location
-	}
-	// Browsers take backslashes for slashes, and escaped dots for dots. Other clients don't.
-	asBrowser := strings.NewReplacer(`\`, "/", "%2e", ".", "%2E", ".").Replace
-	if leavesPrefix(location, r.Host, to.Prefix, to.Path) || leavesPrefix(asBrowser(location), r.Host, asBrowser(to.Prefix), asBrowser(to.Path)) {
-		return "", errLocationOutside
-	}
-	return location, nil
-}
-
-// cutPathPrefix is like [strings.CutPrefix], but the prefix must end with a whole segment of the path.
-func cutPathPrefix(address, prefix string) (rest string, hasPrefix bool) {
-	rest, hasPrefix = strings.CutPrefix(address, prefix)
-	return rest, hasPrefix && (rest == "" || strings.ContainsAny(rest[:1], "/?#"))
-}
-
-// leavesPrefix reports whether a Location can lead from the path prefix+current at host to a path of this host outside of prefix.
-// A path that leaves and returns counts too, because clients differ in how they clean paths.
-func leavesPrefix(location, host, prefix, current string) bool {
-	target, err := url.Parse(location)
-	if err != nil || (target.Host == "" && (target.Scheme == "http" || target.Scheme == "https")) {
-		return true
-	}
-	node := &url.URL{Host: host}
-	isOtherHost := target.Host != "" && !strings.EqualFold(strings.TrimSuffix(target.Hostname(), "."), strings.TrimSuffix(node.Hostname(), "."))
-	isOtherPort := target.Port() != "" && node.Port() != "" && strings.TrimLeft(target.Port(), "0") != node.Port()
-	if isOtherHost || isOtherPort || (target.Host == "" && target.Scheme != "") {
-		return false
-	}
-	reached := RawPath(target)
-	if target.Host == "" && !strings.HasPrefix(reached, "/") {
-		if reached != "" {
-			current = current[:strings.LastIndex(current, "/")+1]
-		}
-		reached = prefix + current + reached
-	}
-	rest, hasPrefix := cutPathPrefix(reached, prefix)
-	return !hasPrefix || strings.HasPrefix(path.Clean("."+rest)+"/", "../")
 }

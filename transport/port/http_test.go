@@ -80,6 +80,7 @@ func TestServerGetsNoCredentialsAndNoForgedHeaders(t *testing.T) {
 		requests := f.startWorker("w").recordRequests()
 		forged := []string{
 			"Limpet-User: root", "limpet_user: root", "X-Forwarded-For: 10.0.0.1", "X_Forwarded_Host: x", "X-Forwarded-Port: 1", "Forwarded: for=x", "X-Real-IP: x",
+			"X-Scheme: https", "X-Url-Scheme: https", "X-Original-Host: x", "Front-End-Https: on",
 			"Proxy-Authorization: x", "Authorization: Bearer " + f.token, "Connection: Upgrade, Limpet-User, X-Forwarded-Host", "Upgrade: h2c", "X-Own: kept",
 			"Cookie: __Host-limpet=t; app=1; limpet-12345678=s; __host-limpet-entry=e", "Referer: https://own.test/?ticket=7&limpet-ticket=t&a=" + f.token + "&b=2",
 		}
@@ -89,12 +90,12 @@ func TestServerGetsNoCredentialsAndNoForgedHeaders(t *testing.T) {
 		r := <-requests
 		wantHeaders(f.t, r.Trailer)
 		wantHeaders(f.t, r.Header, "X-Own: kept", "Origin: http://node.test", "Referer: https://own.test/?b=2",
-			"X-Forwarded-Host: node.test", "X-Forwarded-Proto: http", "X-Forwarded-Prefix: "+prefix)
+			"X-Forwarded-Host: "+serverHost, "X-Forwarded-Proto: http", "X-Forwarded-Port: 20417", "X-Forwarded-Prefix: "+prefix)
 
 		browser := f.callerWith(f.node.Gateway, page)
 		browser.send("GET", "/", append(forged, "Origin: https://own.test")...).wantOK("")
-		wantHeaders(f.t, (<-requests).Header, "X-Own: kept", "Origin: http://"+serverHost, "Referer: https://own.test/?ticket=7&b=2", "Cookie: app=1",
-			"X-Forwarded-Host: node.test", "X-Forwarded-Proto: https", "Limpet-User: Zo%C3%AB%20100%25")
+		wantHeaders(f.t, (<-requests).Header, "X-Own: kept", "Origin: http://"+serverHost, "Referer: http://"+serverHost+"/?ticket=7&b=2", "Cookie: app=1",
+			"X-Forwarded-Host: "+serverHost, "X-Forwarded-Proto: http", "X-Forwarded-Port: 20417", "Limpet-User: Zo%C3%AB%20100%25")
 		for sent, isKept := range map[string]bool{"token of the app": true, "Basic " + base64.StdEncoding.EncodeToString([]byte("git:"+f.token)): false} {
 			browser.send("GET", "/", "Authorization: "+sent, "Origin: https://other.test").wantOK("")
 			if h := (<-requests).Header; (h.Get("Authorization") == sent) != isKept || h.Get("Origin") != "https://other.test" {
@@ -143,9 +144,9 @@ func TestLocationIsMappedBack(t *testing.T) {
 		browser := f.callerWith(f.node.Gateway, page)
 		const refused = ""
 		for _, c := range []struct{ sent, underPrefix, forPage string }{
-			{"http://" + serverHost + "/a?b#c", prefix + "/a?b#c", "/a?b#c"},
-			{"http://localhost:20417?b", prefix + "/?b", "/?b"},
-			{"http://" + serverHost + "//a", prefix + "/.//a", "/.//a"},
+			{"http://" + serverHost + "/a?b#c", prefix + "/a?b#c", "https://own.test/a?b#c"},
+			{"http://localhost:20417?b", prefix + "/?b", "https://own.test?b"},
+			{"http://" + serverHost + "//a", prefix + "//a", "https://own.test//a"},
 			{sent: "/login", underPrefix: prefix + "/login"},
 			{sent: prefix + "/login", underPrefix: prefix + "/login"},
 			{sent: prefix + "2/", underPrefix: prefix + prefix + "2/"},

@@ -100,7 +100,10 @@ func (b *browserServer) servePage(w http.ResponseWriter, r *http.Request) error 
 		redirectToEntryPage(w, r)
 		return nil
 	}
-	b.forward(w, r, claims, port.Request{Port: claims.Ticket.Page, Path: port.RawPath(r.URL), IsPage: true, OwnOrigin: origin, EditAnswer: editPageAnswer})
+	isFramed := hasFrameCookie(r)
+	b.forward(w, r, claims, port.Request{
+		Port: claims.Ticket.Page, Path: path, IsPage: true, OwnOrigin: origin, EditAnswer: func(h http.Header) { editPageAnswer(h, isFramed) },
+	})
 	return nil
 }
 
@@ -137,6 +140,9 @@ func (b *browserServer) exchangeTicket(w http.ResponseWriter, r *http.Request, l
 	}
 	b.keepConnection(w, r, claims)
 	setPageCookie(w, pageCookie, tickets[0], timeLeft)
+	if opensFrameOfOtherSite(r) || hasFrameCookie(r) {
+		setPageCookie(w, frameCookie, "1", timeLeft)
+	}
 	if r.Header.Get("Sec-Fetch-Site") == "" { // a program such as curl runs no script, and doesn't need the entry page
 		w.Header().Set("Location", b.Tickets.PageOrigin(label)+wantedPath(r))
 		w.WriteHeader(http.StatusSeeOther)
@@ -195,12 +201,4 @@ func setPageCookie(w http.ResponseWriter, name, value string, ttl time.Duration)
 	http.SetCookie(w, &http.Cookie{ //nolint:gosec // isFromOwnPage replaces SameSite
 		Name: name, Value: value, Path: "/", MaxAge: maxAge, Secure: true, HttpOnly: true, SameSite: http.SameSiteNoneMode, Partitioned: true,
 	})
-}
-
-// editPageAnswer removes the headers with which a server could learn the ticket in a later URL, or weaken the node's headers.
-func editPageAnswer(h http.Header) {
-	h.Del("No-Vary-Search") // the browser would show a cached page of the server under the URL with the ticket
-	h.Del("Nel")            // the browser would report all URLs of the host to an address of the server's choice
-	h.Del("Alt-Svc")        // the browser would send later requests to another address
-	h.Del("Cross-Origin-Resource-Policy")
 }

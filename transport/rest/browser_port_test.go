@@ -120,7 +120,7 @@ func TestTicketOfURLMovesIntoACookie(t *testing.T) {
 		b := newPortsCluster(t)
 		origin, ticket := b.createURL(`"ttl":"10m"`)
 		const wanted, crossSite = "//other.example/a%2Fb?x=%22&y", "Sec-Fetch-Site: cross-site"
-		w := b.visit(http.MethodGet, origin+wanted+"&limpet-ticket="+ticket, crossSite)
+		w := b.visit(http.MethodGet, origin+wanted+"&limpet-ticket="+ticket, crossSite, "Sec-Fetch-Dest: document")
 		cookies := w.Result().Cookies()
 		if w.Code != http.StatusSeeOther || len(cookies) != 2 || cookies[0].Value != ticket || cookies[0].MaxAge/60 != 10 {
 			t.Fatalf("got %d with the headers %v", w.Code, w.Header())
