@@ -17,7 +17,8 @@ install() {
 	for name in "$@"; do
 		case $name in
 		debian) # the Debian packages for tests and generators; the default
-			install_debian curl=curl gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full ip=iproute2 ;;
+			install_debian curl=curl gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full ip=iproute2 \
+				nginx=nginx-light haproxy=haproxy ;;
 		python) # Python with venv
 			install_debian python3=python3-venv ;;
 		node) # Node.js and npm

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -427,7 +428,7 @@ func TestIngressLeadsTheHostsOfBrowsersToTheirPort(t *testing.T) {
 	fromManual, _, _ := strings.Cut(rest, "```")
 	const on = "ingress: {enabled: true, tlsSecret: s}\nsettings: {browser: '0.0.0.0:8889', "
 	for values, want := range map[string][]string{
-		fromManual: {"live.example.com", "*.example-ports.com"},
+		fromManual + "ingress: {enabled: true, tlsSecret: s}":                                  {"live.example.com", "*.example-ports.com"},
 		on + "browser-url: 'https://a.example:8443/', browser-origins: ['https://b.example']}": {"a.example"},
 		on + "browser-url: 'https://a.example/live', port-domain: Ports.Example}":              {"*.ports.example"},
 	} {
@@ -453,6 +454,34 @@ func TestIngressLeadsTheHostsOfBrowsersToTheirPort(t *testing.T) {
 	}
 	if all, _, err := render(t, `settings: {browser: "0.0.0.0:8889", port-domain: a.example}`); err != nil || all["Ingress/limpet"] != nil {
 		t.Errorf("without ingress.enabled: got the error %v, or an ingress", err)
+	}
+}
+
+func TestManualRoutesBrowsersToTheirPort(t *testing.T) {
+	page, err := os.ReadFile("../../docs/cluster/kubernetes.md")
+	_, section, _ := strings.Cut(string(page), "## Let browsers in\n")
+	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```.*?```yaml\n(.*?)---\n(.*?)```").FindStringSubmatch(section)
+	if err != nil || blocks == nil {
+		t.Fatalf("the page has no values, route and policy (error: %v)", err)
+	}
+	type reference struct {
+		Name, SectionName string
+		Port              int32
+	}
+	var route, policy struct {
+		Spec struct {
+			Rules      []struct{ BackendRefs []reference }
+			TargetRefs []reference
+		}
+	}
+	all, _, err := render(t, blocks[1])
+	if err := errors.Join(err, yaml.Unmarshal([]byte(blocks[2]), &route), yaml.Unmarshal([]byte(blocks[3]), &policy)); err != nil {
+		t.Fatal(err)
+	}
+	backend, target := route.Spec.Rules[0].BackendRefs[0], policy.Spec.TargetRefs[0]
+	isTarget := func(p corev1.ServicePort) bool { return p.Port == backend.Port && p.Name == target.SectionName }
+	if ports := get[*corev1.Service](t, all, "Service/"+backend.Name).Spec.Ports; target.Name != backend.Name || !slices.ContainsFunc(ports, isTarget) {
+		t.Errorf("the route leads to %v, and the policy applies to %v, but the service has the ports %v", backend, target, ports)
 	}
 }
 

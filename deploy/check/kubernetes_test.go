@@ -30,7 +30,7 @@ func (r *release) install(flags string) {
 
 // limpet runs a command in the first pod, with the flags from the chart's notes.
 func (r *release) limpet(command string) (string, error) {
-	return r.exec(strings.Replace(r.tokenCommand, "token create", command, 1))
+	return r.exec(strings.Replace(r.tokenCommand, "token create --role client", command, 1))
 }
 
 // awaitCluster waits until the rollout has ended, and the cluster consists of n healthy voters.

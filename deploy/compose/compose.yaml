@@ -10,9 +10,9 @@
 #   sudo chown -R 65532 cluster.key tls        # the ID of the user in the image
 #   docker compose up --build --detach --wait
 #
-# Create a token for clients, and set their environment:
+# Create a token with the role worker or client for each program, and set its environment:
 #
-#   docker compose exec node-1 limpet token create --token-file /var/lib/limpet/admin.token
+#   docker compose exec node-1 limpet token create --role worker --token-file /var/lib/limpet/admin.token
 #   HATCHET_CLIENT_HOST_PORT=ipv4:127.0.0.1:7077,127.0.0.1:7177,127.0.0.1:7277
 #   HATCHET_CLIENT_TLS_ROOT_CA_FILE=tls/ca.crt HATCHET_CLIENT_TLS_SERVER_NAME=limpet
 #

@@ -1,9 +1,13 @@
 # Lets KEDA keep enough workers for all keys of a class. Replace the address of Prometheus, "chat" by the name of the class, and the
 # threshold by 80% of its max_keys. The workers run in a Deployment with the name chat-worker.
 #
-# A worker that stops hands its keys over, so KEDA may remove any pod. Set terminationGracePeriodSeconds of the pods above the worker's
-# drain_timeout. If the instances can't be loaded again, such as logged-in browsers, set scaleDown.selectPolicy to Disabled, and
-# remove workers by hand.
+# As written, KEDA only adds workers, because it would remove any pod, whatever it holds:
+#
+# * A HARD folder exists only on its pod's volume. Run such workers as a StatefulSet, set scaleTargetRef.kind, and remove none.
+# * An instance that can't be loaded again, such as a logged-in browser, ends with its pod. Remove such workers by hand.
+#
+# For all other classes, delete the line selectPolicy. A worker that stops then hands its keys over, and keys with a SOFT folder get a
+# new one after their wait. Set terminationGracePeriodSeconds of the pods above the worker's drain_timeout.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
@@ -19,6 +23,7 @@ spec:
     horizontalPodAutoscalerConfig:
       behavior:
         scaleDown:
+          selectPolicy: Disabled
           # The idle keys of a removed worker stop counting until their next call, so wait before the next step.
           stabilizationWindowSeconds: 600
           policies:

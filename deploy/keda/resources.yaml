@@ -2,6 +2,9 @@
 # name of the class. The workers run in a Deployment with the name model-worker, and all have the same total. If several classes
 # share them, select all with class=~"model|embedder".
 #
+# Don't use it for a class with a HARD folder, whose files would end with a removed pod. With a SOFT folder, such as a cache of weights,
+# a key gets a new folder after its wait.
+#
 # A call waits for a new pod, so the start_timeout of the methods must be longer than the start of a pod, including its machine.
 # No worker is added for a key that fits no worker, for calls that wait for a slot, or while evicting idle keys makes enough room.
 # `limpet class get` has advice for these cases.

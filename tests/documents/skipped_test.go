@@ -34,7 +34,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`\blimpet bench `), "make measure NAME=workloads"},
 	{regexp.MustCompile(`^sudo (-u limpet )?limpet (recover|snapshot restore) |s3://`), "make trial NAME=restore, and the tests of cluster/backup"},
 	{regexp.MustCompile(`^(apt|kubectl|helm|systemctl|chown) `), "it changes the machine; make suite NAME=deploy checks the files"},
-	{regexp.MustCompile(`^export LIMPET_ADDR=10|--token-file /var/lib/limpet/`), "TestThreeMachines"},
+	{regexp.MustCompile(`^export LIMPET_ADDR=10|--token-file /var/lib/limpet/|^limpet tls cert proxy=`), "TestThreeMachines"},
 }
 
 // isSkipped reports whether an entry of skippedCommands matches a command.

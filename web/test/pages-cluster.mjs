@@ -74,6 +74,7 @@ export async function startBehindNginx(cleanups) {
   const blocks = [...(await readFile('docs/cluster/proxy.md', 'utf8')).matchAll(/```nginx\n(.*?)```/gs)].map((match) => match[1]).join('');
   const servers = blocks
     .replace(/^.*10\.0\.0\.[23]:.*\n/gm, '')
+    .replace(/^.*(_ssl_|ssl_protocols|proxy\.(crt|key)).*\n|(?<=7077|8888) ssl|(?<=_pass (grpc|http))s/gm, '') // only browsers use TLS here
     .replace(/10\.0\.0\.1:(\d+)/g, (_, port) => ({ 7077: grpc, 8888: http, 8889: browser })[port])
     .replace(/listen (\d+)/g, (_, port) => `listen ${{ 7077: proxyGrpc, 8888: proxyHttp, 443: proxyBrowser }[port]}`)
     .replace('live.example.com *.example-ports.com', 'live.app.test *.ports.test');

@@ -237,7 +237,10 @@ func evaluate(t *testing.T, query string, values map[string]int) promql.Vector {
 }
 
 func TestKEDAAsksForEnoughRoomForKeys(t *testing.T) {
-	query, _ := readKEDAExample(t, "classes.yaml")
+	query, scalesDown := readKEDAExample(t, "classes.yaml")
+	if scalesDown {
+		t.Error("KEDA could remove a worker with HARD folders")
+	}
 	const ready = "limpet_ready{"
 	keys := func(class, state string) string {
 		return fmt.Sprintf("limpet_class_keys{class=%q,state=%q,", class, state)

@@ -17,8 +17,10 @@ IDLE_TIMEOUT = 20  # seconds; replaces the timeouts of one hour
 
 
 def configuration(kind: str, cluster: Cluster, address: str) -> str:
-    """Returns the first configuration from the page. Only its addresses and its long timeouts are replaced."""
+    """Returns the first configuration from the page. Only its addresses, its long timeouts and TLS are changed."""
     text = re.findall(rf"```{kind.removesuffix('-http')}\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
+    text = re.sub(r"^.*ssl_.*\n| check-ssl verify none| ssl\b", "", text, flags=re.MULTILINE)
+    text = text.replace("grpcs://", "grpc://").replace("https://", "http://")
     if kind == "haproxy-http":  # the page describes these changes
         text = text.replace("mode tcp", "mode http").replace(":7077", ":7077 proto h2")
     for node in NODES:
