@@ -28,6 +28,8 @@ Saves = Literal["after_each_call", "on_leave"]
 
 HOOKS = ("load", "save", "close")
 LOAD_METHOD = "limpet-load"
+# The timeout of that method, and how long any load can go on after its call has ended.
+SLOW_LOAD = timedelta(minutes=10)
 _RESERVED = ("key", "fence", "run_id", "context", "stream", "last_call")
 _RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy", "publish", "cursor")
 _STATEFUL_SAVES = (
@@ -270,7 +272,7 @@ class LoadMethod(Method):
     def __init__(self, owner: type[Any]) -> None:
         if hasattr(owner, LOAD_METHOD):
             raise TypeError(f"{owner.__name__}.{LOAD_METHOD} needs another name: limpet uses it in a class with a Port")
-        super().__init__(f"{owner.__name__}.{LOAD_METHOD}", _load_only, MethodOptions(), {})
+        super().__init__(f"{owner.__name__}.{LOAD_METHOD}", _load_only, MethodOptions(timeout=SLOW_LOAD), {})
 
     def decode_argument(
         self, envelope: dict[str, Any], *, is_stored: bool = False
@@ -326,6 +328,7 @@ class FolderOptions:
 @dataclass(frozen=True, eq=False)
 class PortOptions:
     grace: timedelta
+    address: str = "local"
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 import os
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, NoReturn, Self
+from typing import Any, Literal, NoReturn, Self
 
 from limpet._base import _options
 from limpet._call import declaration_of
@@ -24,12 +24,18 @@ class Port(KeyMember):
     server with `start`, or let your own code listen at 127.0.0.1 and `number` before `load` returns.
 
     When the key leaves its worker, open requests can go on for `grace`, which can be up to an hour.
+
+    With `address="local"`, the server sees 127.0.0.1 in the headers of a page's requests. With "public", it sees the
+    address in the browser, which it needs if it writes absolute URLs into its pages.
     """
 
     _opened: tuple[str, OpenPorts] | None = None  # set in the copies that `__get__` returns
 
-    def __init__(self, *, grace: _options.Duration = "30s") -> None:
-        self._options = PortOptions(_options.short_delay("grace of a Port", grace, 1))
+    def __init__(self, *, grace: _options.Duration = "30s", address: Literal["local", "public"] = "local") -> None:
+        self._options = PortOptions(
+            _options.short_delay("grace of a Port", grace, 1),
+            _options.choice("address of a Port", address, ("local", "public")),
+        )
 
     @property
     def number(self) -> int:
@@ -38,22 +44,44 @@ class Port(KeyMember):
         return ports.numbers[name]
 
     async def start(
-        self, arguments: Sequence[_Text], *, cwd: _Text | None = None, env: Mapping[str, _Text] | None = None
+        self,
+        arguments: Sequence[_Text],
+        *,
+        cwd: _Text | None = None,
+        env: Mapping[str, _Text] | None = None,
+        wait: bool = True,
     ) -> None:
         """Starts a process without a shell, and returns when it listens at `number`. It replaces an earlier process.
 
         The process gets `PORT`, the variables in `env`, and the worker's `PATH`, `HOME` and `LANG`. It ends with the
-        instance, or if `start` is cancelled. If it ends by itself later, the next request starts it again.
+        instance, or if `start` is cancelled. If it ends before it listens, `start` raises `OSError` with its last
+        output.
 
-        If the process ends before it listens, `start` raises `OSError` with its last output.
+        With `wait=False`, it returns at once. Requests then wait for the server, or get its error. Use this wherever
+        an edit can break the server, so that the key still loads, and a method can repair it.
+
+        If the process ends by itself, a later request starts it again. If `load` has waited for it, the whole instance
+        is saved, closed and loaded again instead, because the rest of `load` may have prepared the server.
         """
         name, ports = self._get_opened()
         directory = os.path.abspath(_read_text("cwd", cwd)) if cwd is not None else os.getcwd()
         command = Command(_read_arguments(arguments), directory, _read_env(env))
         try:
-            await ports.start(name, command)
+            await ports.start(name, command, _options.boolean("wait", wait))
         except OSError as error:
             raise OSError(f"can't start the server of the port {name}: {error}") from None
+
+    async def output(self) -> str:
+        """Returns the latest 64 KiB that the port's processes in this instance have written to stdout and stderr.
+
+        A line from Limpet marks the end of each process. If a process is still starting, this method first waits up to
+        10 s until it listens or ends.
+        """
+        name, ports = self._get_opened()
+        try:
+            return await ports.read_output(name)
+        except OSError as error:
+            raise OSError(f"can't read the output of the port {name}: {error}") from None
 
     def _get_opened(self) -> tuple[str, OpenPorts]:
         if self._opened is None:

@@ -187,13 +187,19 @@ class OpenPorts(Protocol):
     """The ports of an instance, from their opening until `close`."""
 
     is_ready: bool  # true from `mark_ready` until `drain`
-    is_lost: bool  # true if a restarted companion couldn't reserve the numbers again
+
+    @property
+    def needs_reload(self) -> bool:
+        """True if a server that `load` has awaited has ended, or a restarted companion couldn't reserve the numbers."""
 
     @property
     def numbers(self) -> Mapping[str, int]: ...
 
-    async def start(self, name: str, command: Command) -> None:
-        """Returns when the process listens, or raises `OSError`. A cancellation ends the process."""
+    async def start(self, name: str, command: Command, wait: bool) -> None:
+        """With `wait`, it returns when the process listens, or raises `OSError`. A cancellation ends the process."""
+
+    async def read_output(self, name: str) -> str:
+        """Returns the latest lines of a port's processes, after a short wait for a process that is starting."""
 
     async def mark_ready(self) -> None:
         """Admits connections. It raises `OSError` if the ports are lost or closed."""

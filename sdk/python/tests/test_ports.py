@@ -35,6 +35,12 @@ def test_bad_grace(grace: Any) -> None:
         limpet.Port(grace=grace)
 
 
+@pytest.mark.parametrize("address", ["Public", "127.0.0.1", "", None, True])
+def test_bad_address(address: Any) -> None:
+    with pytest.raises(ValueError, match=r"address of a Port is .*'local' or 'public'"):
+        limpet.Port(address=address)
+
+
 @pytest.mark.parametrize(
     ("members", "problem"),
     [
@@ -68,7 +74,8 @@ def test_registration_has_the_ports_and_the_method_that_loads() -> None:
         ("removed", False, 0),  # each stored class is registered
     ]
     assert list(declared["kept"].ports) == ["api", "web"] and declared["removed"].load_method is None
-    assert _workflows.method_workflow("only", declared["only"].load_method).name == "only.limpet-load"
+    workflow = _workflows.method_workflow("only", declared["only"].load_method)
+    assert (workflow.name, workflow.tasks[0].timeout) == ("only.limpet-load", "600s")
     with pytest.raises(AttributeError, match="can't be called from outside"):
         getattr(classes["only"].key("k"), "limpet-load")
     with pytest.raises(AttributeError, match="belongs to no key"):
@@ -103,8 +110,9 @@ async def test_bad_tickets_and_urls() -> None:
         (["a"], {"env": ["A=1"]}, "env has the type list"),
         (["a"], {"env": {"A=": "1"}}, "env has the name 'A='"),
         (["a"], {"env": {"A": None}}, r"env\['A'\] has the type NoneType"),
-        (["/missing/program"], {}, "can't start the server of the port web.*/missing/program"),
-        (["sh", "-c", "echo no license >&2; exit 3"], {}, "(?s)status 3.*no license"),
+        (["/missing/program"], {}, "(?s)can't start the server of the port web.*/missing/program"),
+        (["sh", "-c", "echo no license >&2; exit 3"], {}, "(?s)no license.*status 3"),
+        (["a"], {"wait": "no"}, "wait is 'no': must be True or False"),
     ],
 )
 async def test_bad_start(arguments: Any, options: Any, problem: str) -> None:
@@ -190,7 +198,7 @@ async def test_cancelled_start_ends_the_process_of_the_fake(tmp_path: Path) -> N
 class Opened:
     """Implements `OpenPorts`."""
 
-    is_ready = is_lost = is_closed = False
+    is_ready = needs_reload = is_closed = False
     numbers: Mapping[str, int] = {"web": 20_000}
 
     def __init__(self, worker: "Worker") -> None:
@@ -340,7 +348,7 @@ async def test_lost_ports_lose_no_changes(method: str, fence: int, saves: list[s
     worker = Worker({})
     await worker.call()
     worker.take_events()
-    worker.opened.is_lost = True
+    worker.opened.needs_reload = True
     await worker.call(method, fence)
     assert worker.events == [
         *saves,
@@ -352,6 +360,57 @@ async def test_lost_ports_lose_no_changes(method: str, fence: int, saves: list[s
         *LOAD[2:],
         method,
     ]
+
+
+RELOAD = ["save", "drain 0", "close", *RELEASE, "open 11", "reserve 11", *LOAD[2:]]
+
+
+@in_virtual_time
+async def test_reload_waits_for_the_running_call_but_a_shared_call_beside_it_does_not() -> None:
+    worker = Worker({"work": (go := asyncio.Event()).wait})
+    await worker.call()
+    worker.take_events()
+    worker.opened.needs_reload = True
+    await worker.call("limpet-load")
+    await worker.call("peek")
+    assert worker.take_events() == ["peek"]
+    go.set()
+    await asyncio.sleep(1)
+    assert worker.events == RELOAD
+
+
+@in_virtual_time
+async def test_shared_calls_wait_for_a_reload_that_has_begun() -> None:
+    worker = Worker({"save": lambda: asyncio.sleep(3)})
+    await worker.call()
+    worker.take_events()
+    worker.opened.needs_reload = True
+    await worker.call("peek")
+    await worker.call("peek")
+    await asyncio.sleep(3)
+    assert worker.events == [*RELOAD, "peek", "peek"]
+
+
+@pytest.mark.parametrize(
+    ("method", "error", "events"),
+    [
+        ("limpet-load", OSError(), ["save"]),
+        ("work", OSError(), ["save", "work"]),
+        ("peek", OSError(), ["save", "peek"]),
+        ("limpet-load", limpet.NonRetryableError("the server had the data"), RELOAD),
+    ],
+)
+@in_virtual_time
+async def test_failed_save_delays_a_reload_unless_it_gives_up(method: str, error: Exception, events: list[str]) -> None:
+    worker = Worker({"save": error})
+    await worker.call()
+    worker.take_events()
+    worker.opened.needs_reload = True
+    task = await worker.call(method)
+    assert worker.take_events() == events and bool(task.running.exception()) == (events == ["save"])
+    assert worker.instances.unsaved == (events == RELOAD)
+    await worker.call("limpet-load")
+    assert worker.events == ([] if events == RELOAD else RELOAD)
 
 
 @in_virtual_time

@@ -17,7 +17,7 @@ from tests.test_folders_wire import PROGRAM, install, next_process, start
 from tests.virtual_time import in_virtual_time, now
 
 DUTIES = Duties("w", None, has_ports=True, is_only_job=True)
-DECLARED = {"web": PortOptions(timedelta(seconds=30))}
+DECLARED = {"web": PortOptions(timedelta(seconds=30), "public")}
 COMMAND = Command(["serve"], "/", {"A": "1"})
 
 
@@ -48,13 +48,13 @@ async def test_next_companion_gets_the_instances_and_a_stop_closes_them(monkeypa
         assert await on_wire(companion.wait_for_duties()) == await on_wire(companion.name()) == ""
         opening = asyncio.create_task(companion.ports.open("thing", "k", 7, DECLARED, 3))
         opened = (await process.read())["open_ports"]
-        port = {"name": "web", "grace_ms": 30_000}
+        port = {"name": "web", "grace_ms": 30_000, "address": "public"}
         assert opened == {"id": opened["id"], "space": "thing", "key": "k", "fence": 7, "folder": 3, "ports": [port]}
         process.write(answer={"id": opened["id"], "numbers": {"web": 20_417}})
         ports = await opening
         await ports.mark_ready()
         assert await process.read() == {"ports_ready": opened["id"]}
-        starting = asyncio.create_task(ports.start("web", COMMAND))
+        starting = asyncio.create_task(ports.start("web", COMMAND, wait=True))
         line = await process.read()
 
     async with next_process(tmp_path) as process:
@@ -66,8 +66,17 @@ async def test_next_companion_gets_the_instances_and_a_stop_closes_them(monkeypa
 
     async with next_process(tmp_path) as process:
         [restored] = (await process.read())["instances"]
-        assert restored["ports"] == [{**port, "start": {"arguments": ["serve"], "cwd": "/", "env": {"A": "1"}}}]
-        starting = asyncio.create_task(ports.start("web", COMMAND))
+        assert restored["ports"] == [{**port, "start": {**COMMAND._asdict(), "in_load": False}}]
+        process.write(ended=opened["id"])
+        reading = asyncio.create_task(ports.read_output("web"))
+        asked = (await process.read())["port_output"]
+        assert asked == {"id": asked["id"], "instance": opened["id"], "port": "web"}
+        process.write(answer={"id": asked["id"], "output": "crashed\n"})
+        assert await reading == "crashed\n" and ports.needs_reload
+
+    async with next_process(tmp_path) as process:
+        assert (await process.read())["instances"][0]["is_ready"] is False
+        starting = asyncio.create_task(ports.start("web", COMMAND, wait=True))
         await process.read()
         process.write(lost=opened["id"])
         with pytest.raises(OSError, match="has lost its ports"):
@@ -136,13 +145,13 @@ async def test_frozen_companion_delays_a_close_by_15_seconds() -> None:
     assert closing.done()
 
 
-@pytest.mark.parametrize(("answer", "is_kept"), [(None, False), ({"error": "cancelled"}, False), ({}, True)])
+@pytest.mark.parametrize(("answer", "is_in_load"), [(None, False), ({"error": "cancelled"}, False), ({}, True)])
 @in_virtual_time
-async def test_cancelled_start_counts_only_if_it_had_completed(answer: Line | None, is_kept: bool) -> None:
+async def test_cancelled_start_is_remembered(answer: Line | None, is_in_load: bool) -> None:
     pipe = Pipe()
     ports = await pipe.open()
-    earlier, earlier_id = await pipe.begin(ports.start("web", Command(["earlier"], "/", {})))
-    starting, id = await pipe.begin(ports.start("web", COMMAND))
+    earlier, earlier_id = await pipe.begin(ports.start("web", Command(["earlier"], "/", {}), wait=True))
+    starting, id = await pipe.begin(ports.start("web", COMMAND, wait=True))
     starting.cancel()
     await asyncio.sleep(1)
     assert pipe.lines[-1] == {"cancel_start": id} and starting.cancelled()
@@ -151,16 +160,47 @@ async def test_cancelled_start_counts_only_if_it_had_completed(answer: Line | No
     pipe.requests.finish(earlier_id, {})
     await earlier
     [first] = pipe.restart()
-    assert first["instances"][0]["ports"][0].get("start") == (COMMAND._asdict() if is_kept else None)
+    assert first["instances"][0]["ports"][0]["start"] == {**COMMAND._asdict(), "in_load": is_in_load}
+
+
+@pytest.mark.parametrize("answer", [{}, {"error": "it has ended"}])
+@pytest.mark.parametrize("wait", [True, False])
+@pytest.mark.parametrize("is_loading", [True, False])
+@in_virtual_time
+async def test_only_an_awaited_start_belongs_to_load(is_loading: bool, wait: bool, answer: Line) -> None:
+    pipe = Pipe()
+    ports = await pipe.open()
+    if not is_loading:
+        await ports.mark_ready()
+        await ports.drain(0)
+    starting, id = await pipe.begin(ports.start("web", COMMAND, wait))
+    line = pipe.lines[-1]["start"]
+    assert (line["no_wait"], line["in_load"]) == (not wait, wait and is_loading)
+    pipe.requests.finish(id, answer)
+    await asyncio.gather(starting, return_exceptions=True)
+    [first] = pipe.restart()
+    assert first["instances"][0]["ports"][0]["start"] == {
+        **COMMAND._asdict(),
+        "in_load": line["in_load"] and not answer,
+    }
+
+
+@in_virtual_time
+async def test_cancellation_does_not_end_a_process_without_wait() -> None:
+    pipe = Pipe()
+    starting, _ = await pipe.begin((await pipe.open()).start("web", COMMAND, wait=False))
+    starting.cancel()
+    await asyncio.sleep(1)
+    assert "start" in pipe.lines[-1] and "start" in pipe.restart()[-1]
 
 
 @in_virtual_time
 async def test_close_fails_a_waiting_start_and_all_later_ones() -> None:
     pipe = Pipe()
     ports = await pipe.open()
-    starting, _ = await pipe.begin(ports.start("web", COMMAND))
+    starting, _ = await pipe.begin(ports.start("web", COMMAND, wait=True))
     closing, id = await pipe.begin(ports.close())
-    for work in starting, ports.start("web", COMMAND), ports.mark_ready():
+    for work in starting, ports.start("web", COMMAND, wait=True), ports.mark_ready():
         with pytest.raises(OSError, match="its instance is closed"):
             await work
     closing.cancel()

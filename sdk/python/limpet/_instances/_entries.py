@@ -37,8 +37,8 @@ class Entry:
         return bool(self.users or self.shared.attempts)
 
     @property
-    def has_lost_ports(self) -> bool:
-        return self.ports is not None and self.ports.is_lost
+    def needs_reload(self) -> bool:
+        return self.ports is not None and self.ports.needs_reload
 
 
 class Entries(dict[str, Entry]):

@@ -24,7 +24,7 @@ from limpet._base import _log
 from limpet._base._amounts import Amount, read_amount
 from limpet._base._stack import stack_of
 from limpet._child_keys import index_calls
-from limpet._declare import Class, Method, ResourceOptions, check_instance_members
+from limpet._declare import SLOW_LOAD, Class, Method, ResourceOptions, check_instance_members
 from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
 from limpet._instances import _failure
 from limpet._instances._entries import Entry
@@ -41,11 +41,7 @@ from limpet._threads import finish
 
 T = TypeVar("T")
 
-# How long a load can go on after its call has ended, so that the next call finds the instance.
-_LATE_LOAD_SECONDS = 10 * 60
-
 LOST_FOLDER = "another process has locked its folder while the companion restarted"
-LOST_PORTS = "it has lost its ports while the companion restarted"
 
 # The ends of a method after which its worker goes on. An awaited task can be cancelled without the attempt.
 _FAILURES = Exception, asyncio.CancelledError, SystemExit, BaseExceptionGroup
@@ -149,7 +145,7 @@ class Hooks:
         try:
             await asyncio.wait([loading])
         except asyncio.CancelledError:
-            limit = asyncio.get_running_loop().call_later(_LATE_LOAD_SECONDS, loading.cancel)
+            limit = asyncio.get_running_loop().call_later(SLOW_LOAD.total_seconds(), loading.cancel)
             with contextlib.suppress(Exception, asyncio.CancelledError):  # run_hook has logged the error
                 await finish(loading)
             limit.cancel()

@@ -49,7 +49,6 @@ from limpet._instances._entries import Entries, Entry
 from limpet._instances._fences import Fences
 from limpet._instances._hooks import (
     LOST_FOLDER,
-    LOST_PORTS,
     Hooks,
     Invoke,
     UserCode,
@@ -59,7 +58,7 @@ from limpet._instances._hooks import (
 )
 from limpet._instances._leftovers import FREE_SECONDS, FindStale, Leftovers
 from limpet._instances._resource_pool import ResourcePool
-from limpet._instances._shared_calls import run_or_abandon
+from limpet._instances._shared_calls import GRACE_SECONDS, run_or_abandon
 from limpet._instances._stored_calls import IsReloadDue, StoredCalls, view_committed
 from limpet._state._key_state import SHARED_COMMIT, KeyState, StateView
 from limpet._task import Task
@@ -151,9 +150,10 @@ class Instances:
                 await self._drop_outdated(entry, task)
             if entry.folder and entry.folder.locked.is_lost:
                 await self._hooks.drop_for_reload(entry, task, LOST_FOLDER)
-            if entry.has_lost_ports:
-                await self._close_after_lost_ports(entry, task)
-            await self._save_earlier_changes(entry, method, task)
+            if entry.needs_reload:
+                await self._close_for_ports(entry, method, task)
+            else:
+                await self._save_earlier_changes(entry, method, task)
             state = await self._stored.prepare(entry, task)
             if entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
                 await self._hooks.admit_connections(task.key, entry.ports)
@@ -208,14 +208,24 @@ class Instances:
         self._drops.add(dropping := asyncio.create_task(drop()))
         dropping.add_done_callback(self._drops.discard)
 
-    async def _close_after_lost_ports(self, entry: Entry, task: Task) -> None:
-        """Saves and closes an instance that no request can reach.
+    async def _close_for_ports(self, entry: Entry, method: Method, task: Task) -> None:
+        """Saves and closes an instance that no request can reach, because it has lost its server or its numbers.
 
-        Unlike a lost folder, lost ports leave the memory valid. So the instance waits for an attempt with its fence,
-        which makes a `save` safe. The next request causes such an attempt, because the node finds no instance.
+        Its memory is still valid. So the instance waits for an attempt with its fence, which makes a `save` safe. The
+        next request causes such an attempt, because the node finds no instance. After a failed `save`, it stays.
         """
-        await self._hooks.save(entry, task)  # requests can have changed the instance without a method
-        await self._hooks.drop_for_reload(entry, task, LOST_PORTS)
+        entry.has_changes = True  # requests can have changed the instance without a method
+        try:
+            await entry.shared.shut(GRACE_SECONDS)
+            await self._hooks.save(entry, task)
+        except BaseException as error:
+            if not _failure.gives_up_changes(error):
+                if entry.instance is not None:
+                    entry.shared.open(entry.instance.fence)
+                if method.options.save or method is self._class.load_method or not isinstance(error, Exception):
+                    raise
+                return  # this method may repair what can't be saved
+        await self._hooks.drop_for_reload(entry, task, "save has failed")
 
     def _check_attempt(self, entry: Entry, task: Task) -> int:
         """Returns the fence of an attempt. It raises an error if the attempt is cancelled or outdated."""
@@ -312,13 +322,15 @@ class Instances:
         entry = self._entries.enter(task.key)
         try:
             with entry.shared.track(task, method.title) as attempt:
-                while entry.has_lost_ports or not entry.shared.admit(attempt, self._check_attempt(entry, task)):
+                # Beside a running call, the method gets the old instance. It may be the method that stops this call.
+                if entry.needs_reload and not entry.users and self._check_attempt(entry, task) == entry.instance.fence:
+                    async with self._entries.lock(task.key):
+                        await self._close_for_ports(entry, method, task)
+                while not entry.shared.admit(attempt, self._check_attempt(entry, task)):
                     if entry.users:
                         await entry.shared.wait_for_change()
                         continue
                     async with self._entries.lock(task.key):
-                        if entry.has_lost_ports and self._check_attempt(entry, task) == entry.instance.fence:
-                            await self._close_after_lost_ports(entry, task)
                         await self._drop_outdated(entry, task)
                         await self._load(entry, task, await self._stored.prepare(entry, task))
                 view = await view_committed(entry.state, task) if entry.state else None

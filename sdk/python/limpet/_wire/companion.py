@@ -257,6 +257,8 @@ class Companion:
         if "lost" in line:
             self.folders.mark_lost(line["lost"])
             self.ports.mark_lost(line["lost"])
+        if "ended" in line:
+            self.ports.mark_ended(line["ended"])
 
     def _check_duties(self, duties: Duties, line: Line) -> None:
         disk, found, problem = duties.disk, line.get("disk") or "", ""

@@ -1,7 +1,8 @@
 """The library's side of the companion's lines about ports. The companion has the numbers, processes and tunnels.
 
 `Ports` remembers the ports of each instance from `open_ports` until `close_ports`. The processes die with a companion.
-Its successor reserves the same numbers, and the next request repeats its port's latest `start`, if that has succeeded.
+Its successor reserves the same numbers, and the next request repeats its port's latest `start`. If `load` has
+awaited that start, the successor reports the server's end instead, and the library replaces the instance.
 """
 
 import asyncio
@@ -9,6 +10,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import timedelta
+from typing import Any
 
 from limpet._declare import PortOptions
 from limpet._task import Command
@@ -52,8 +54,14 @@ class Ports:
     def mark_lost(self, id: int) -> None:
         with self.requests.lock:
             if ports := self.opened.get(id):
-                ports.is_lost = True
+                ports.is_lost = ports.needs_reload = True
                 ports.refuse_requests(_LOST)
+
+    def mark_ended(self, id: int) -> None:
+        """Notes the end of a server that the instance's `load` has awaited."""
+        with self.requests.lock:
+            if ports := self.opened.get(id):
+                ports.needs_reload = True
 
     def close_all(self) -> None:
         """Starts to close the ports of the remaining instances."""
@@ -67,50 +75,63 @@ class CompanionPorts:
 
     def __init__(self, owner: Ports, fields: Line, declared: Mapping[str, PortOptions]) -> None:
         self.numbers: Mapping[str, int] = {}
-        self.is_ready = self.is_lost = False
+        self.is_ready = self.is_lost = self.needs_reload = False
+        self._is_loading = True
         self._owner, self._requests = owner, owner.requests
         self._id: int = fields["id"]
         self._fields = fields
-        self._grace_ms = {name: options.grace // _MILLISECOND for name, options in declared.items()}
+        self._specs: dict[str, dict[str, Any]] = {
+            name: {"name": name, "grace_ms": options.grace // _MILLISECOND, "address": options.address}
+            for name, options in declared.items()
+        }
         self._latest_starts: dict[str, int] = {}  # the ID of each port's latest start
-        self._commands: dict[str, Command] = {}  # of the latest starts that have succeeded
+        self._commands: dict[str, Line] = {}  # of the latest starts, unless a successor gets their own lines
         self._unanswered: set[int] = set()
         self._refusal = ""
         self._closed: Future[Line] | None = None
 
     async def reserve(self) -> None:
         def note_numbers(answer: Line) -> None:
-            self.numbers = answer["numbers"]
+            self.numbers = answer.get("numbers", {})
 
-        ports = [{"name": name, "grace_ms": grace_ms} for name, grace_ms in self._grace_ms.items()]
+        ports = list(self._specs.values())
         with self._requests.lock:
             self._owner.opened[self._id] = self
             answered = self._ask(self._id, {"open_ports": {**self._fields, "ports": ports}}, note_numbers)
         await _wait_for_success(answered)
 
-    async def start(self, name: str, command: Command) -> None:
-        id = new_id()
+    async def start(self, name: str, command: Command, wait: bool) -> None:
+        id, is_in_load = new_id(), wait and self._is_loading
 
-        def note_command(_: Line) -> None:
+        def note_command(answer: Line) -> None:
             if self._latest_starts[name] == id:
-                self._commands[name] = command
+                self._commands[name] = {**command._asdict(), "in_load": is_in_load and "error" not in answer}
 
-        line = {"start": {"id": id, "instance": self._id, "port": name, **command._asdict()}}
+        fields = {"id": id, "instance": self._id, "port": name, "no_wait": not wait, "in_load": is_in_load}
         with self._requests.lock:
             self._latest_starts[name] = id
             self._commands.pop(name, None)
-            answered = self._ask(id, line, note_command)
+            answered = self._ask(id, {"start": fields | command._asdict()}, note_command)
         try:
             await _wait_for_success(answered)
         except asyncio.CancelledError:
-            # If the process already listens, it stays, and the answer that is under way still records its command.
-            self._requests.withdraw(id)
-            self._requests.send({"cancel_start": id})
+            with self._requests.lock:
+                if wait and not answered.done():
+                    # If the process already listens, it stays, and the answer that is under way corrects this note.
+                    note_command({"error": "cancelled"})
+                    self._requests.withdraw(id)
+                    self._requests.send({"cancel_start": id})
             raise
+
+    async def read_output(self, name: str) -> str:
+        id = new_id()
+        with self._requests.lock:
+            answered = self._ask(id, {"port_output": {"id": id, "instance": self._id, "port": name}})
+        return str((await _wait_for_success(answered)).get("output", ""))
 
     async def mark_ready(self) -> None:
         with self._requests.lock:
-            self.is_ready = True
+            self.is_ready, self._is_loading = True, False
             written = self._ask(new_id(), {"ports_ready": self._id}, needs_answer=False)
         await _wait_for_success(written)
 
@@ -119,9 +140,10 @@ class CompanionPorts:
         with self._requests.lock:
             self.is_ready = False
             answered = self._ask(id, {"drain_ports": {"id": id, "instance": self._id, "timeout_ms": timeout_ms}})
+        grace_ms = max(spec["grace_ms"] for spec in self._specs.values())
         try:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(seconds, max(self._grace_ms.values()) / 1000) + _DRAIN_MARGIN_SECONDS):
+                async with asyncio.timeout(min(seconds, grace_ms / 1000) + _DRAIN_MARGIN_SECONDS):
                     await asyncio.wrap_future(answered)
         finally:
             self._requests.finish(id, {})
@@ -146,19 +168,18 @@ class CompanionPorts:
 
     def describe(self) -> Line:
         ports = [
-            {"name": name, "grace_ms": grace_ms, "number": self.numbers[name]}
-            | ({"start": self._commands[name]._asdict()} if name in self._commands else {})
-            for name, grace_ms in self._grace_ms.items()
+            {**spec, "number": self.numbers[name]} | ({"start": self._commands[name]} if name in self._commands else {})
+            for name, spec in self._specs.items()
         ]
-        return {**self._fields, "ports": ports, "is_ready": self.is_ready}
+        return {**self._fields, "ports": ports, "is_ready": self.is_ready and not self.needs_reload}
 
     def _ask(
-        self, id: int, line: Line, on_success: Callable[[Line], object] | None = None, *, needs_answer: bool = True
+        self, id: int, line: Line, on_answer: Callable[[Line], object] | None = None, *, needs_answer: bool = True
     ) -> Future[Line]:
         def note_answer(answer: Line) -> None:
             self._unanswered.discard(id)
-            if on_success and "error" not in answer:
-                on_success(answer)
+            if on_answer:
+                on_answer(answer)
 
         if self._refusal:
             refused: Future[Line] = Future()
@@ -168,6 +189,7 @@ class CompanionPorts:
         return self._requests.ask(id, line, note_answer, needs_answer=needs_answer)
 
 
-async def _wait_for_success(answered: Future[Line]) -> None:
+async def _wait_for_success(answered: Future[Line]) -> Line:
     if "error" in (answer := await asyncio.wrap_future(answered)):
         raise OSError(answer["error"])
+    return answer

@@ -330,7 +330,8 @@ class FakeCluster:
     A `Folder` is a temporary directory. It outlives `release` and `kill_worker`, and is deleted with its key.
 
     A `Port` starts the real process, which ends with its instance. `limpet.create_url` loads the key, and returns the
-    port's own address on loopback. So requests pass no node: they get no headers, and restart no process.
+    port's own address on loopback. So requests pass no node, and `address` has no effect. Instead of a request,
+    `create_url` starts a process again that has ended, and waits until it listens, or raises `OSError` with its output.
 
     A `Resource` has no limit: its function runs before each `load`, and every key fits. `resources` is checked like the
     option of `App.worker`, and has no other effect.
@@ -1004,8 +1005,10 @@ class _Transport:
         assert cls.load_method
         ports = self._cluster._ports.get((cls, request.key))
         # A call would wait for the key's running method, which may be waiting for this address.
-        if not (ports and ports.is_ready) and not is_inside_key(cls, request.key):
-            await self.output(self._start(Request(cls, cls.load_method, {"key": request.key}, {})))
+        if not is_inside_key(cls, request.key):
+            if not (ports and ports.is_ready) or ports.needs_reload:
+                await self.output(self._start(Request(cls, cls.load_method, {"key": request.key}, {})))
+            await self._cluster._ports[cls, request.key].wait_for_server(request.port)
         return f"http://127.0.0.1:{self._cluster._ports[cls, request.key].numbers[request.port]}/"
 
     async def chunks(self, run_id: str, latest_attempt: bool) -> AsyncGenerator[Chunk, None]:

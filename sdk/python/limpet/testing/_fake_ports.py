@@ -1,8 +1,9 @@
-"""The ports of a `FakeCluster`: real processes on loopback, without a proxy in front of them, and without restarts."""
+"""The ports of a `FakeCluster`: real processes on loopback, without a proxy in front of them."""
 
 import asyncio
 import atexit
 import contextlib
+import math
 import os
 import random
 import signal
@@ -19,83 +20,162 @@ _HOST = "127.0.0.1"
 _NUMBERS = range(20_000, 30_000)
 _POLL_SECONDS = 0.01
 _TERM_SECONDS = 5
-_OUTPUT_BYTES = 4096
+_REQUEST_SECONDS = 60
+_OUTPUT_SECONDS = 10
+_OUTPUT_BYTES = 64 << 10
+_ERROR_BYTES = 4096
 
 
 class FakePorts:
     """Implements `OpenPorts`."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        self.is_ready = self.is_lost = self.is_closed = False
-        self._reservations = {name: _reserve_number() for name in names}
-        self.numbers: dict[str, int] = {name: one.getsockname()[1] for name, one in self._reservations.items()}
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.is_ready = self._has_lost_server = False
+        self._is_loading = True
+        self._ports = {name: _Port() for name in names}
+        self.numbers = {name: port.number for name, port in self._ports.items()}
         atexit.register(self.kill)  # the program can end without closing its cluster
 
-    async def start(self, name: str, command: Command) -> None:
-        while earlier := self._processes.get(name):
-            await self._end(name, earlier)
-        if self.is_closed:
-            raise OSError("its instance is closed")
-        with tempfile.TemporaryFile("a+b") as output:
-            process = self._processes[name] = subprocess.Popen(
-                command.arguments,
-                cwd=command.cwd,
-                env=command.env | {"PORT": str(self.numbers[name])},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
+    @property
+    def needs_reload(self) -> bool:
+        return self._has_lost_server or any(port.has_lost_server for port in self._ports.values())
+
+    async def start(self, name: str, command: Command, wait: bool) -> None:
+        port, is_in_load = self._ports[name], self._is_loading
+        self._has_lost_server = not is_in_load and self.needs_reload
+        port.is_awaited_by_load = False
+        while port.process:
+            await port.end()
+        port.launch(command)
+        process = port.process
+        if wait:
             try:
-                while process.poll() is None:
-                    if _is_listening(self.numbers[name]):
-                        return
-                    await asyncio.sleep(_POLL_SECONDS)
-                output.seek(max(0, os.fstat(output.fileno()).st_size - _OUTPUT_BYTES))
-                raise OSError(
-                    f"{command.arguments[0]} has ended with status {process.returncode} before it listened at "
-                    f"{_HOST}:{self.numbers[name]}; its last output:\n{output.read().decode(errors='replace')}"
-                )
+                await port.wait_until_listening(math.inf)
             except BaseException:
-                self._kill(name, process)
+                if port.process is process:
+                    port.kill()
                 raise
+            port.is_awaited_by_load = is_in_load
+
+    async def wait_for_server(self, name: str) -> None:
+        """Acts like a request: it starts a process again that has ended, and raises `OSError` unless it listens."""
+        if (port := self._ports[name]).command:
+            if not port.is_running() and not port.is_awaited_by_load:
+                port.launch(port.command)
+            await port.wait_until_listening(_REQUEST_SECONDS)
+
+    async def read_output(self, name: str) -> str:
+        port = self._ports[name]
+        if port.is_running() and not port.has_listened:
+            with contextlib.suppress(OSError):
+                await port.wait_until_listening(_OUTPUT_SECONDS)
+        return port.read_output(_OUTPUT_BYTES)
 
     async def mark_ready(self) -> None:
-        self.is_ready = True
+        self.is_ready, self._is_loading = True, False
 
     async def drain(self, seconds: float) -> None:
         self.is_ready = False
 
     async def close(self) -> None:
-        self.is_closed = True
+        for port in self._ports.values():
+            port.is_closed = True
         try:
-            await asyncio.gather(*(self._end(name, process) for name, process in self._processes.items()))
+            await asyncio.gather(*(port.end() for port in self._ports.values()))
         finally:
             self.kill()
 
     def kill(self) -> None:
         """Closes the ports at once, as the death of a worker does."""
         atexit.unregister(self.kill)
-        self.is_closed, self.is_ready = True, False
-        for name, process in list(self._processes.items()):
-            self._kill(name, process)
-        for reservation in self._reservations.values():
-            reservation.close()
+        self.is_ready = False
+        for port in self._ports.values():
+            port.close()
 
-    async def _end(self, name: str, process: subprocess.Popen[bytes]) -> None:
-        if process.poll() is None:
-            _signal_group(process, is_fatal=False)
-        deadline = time.monotonic() + _TERM_SECONDS
-        while process.poll() is None and time.monotonic() < deadline:
+
+class _Port:
+    """One number, with its current process and the output of all its processes."""
+
+    def __init__(self) -> None:
+        self._reservation = _reserve_number()
+        self._output = tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115
+        self.number: int = self._reservation.getsockname()[1]
+        self.command: Command | None = None
+        self.process: subprocess.Popen[bytes] | None = None
+        self.has_listened = self.is_awaited_by_load = self.is_closed = False
+
+    @property
+    def has_lost_server(self) -> bool:
+        return self.is_awaited_by_load and not self.is_running()
+
+    def is_running(self) -> bool:
+        if self.process and self.process.poll() is not None:
+            self.kill()
+        return self.process is not None
+
+    def launch(self, command: Command) -> None:
+        self._refuse_if_closed()
+        self.command, self.has_listened = command, False
+        try:
+            self.process = subprocess.Popen(
+                command.arguments,
+                cwd=command.cwd,
+                env=command.env | {"PORT": str(self.number)},
+                stdin=subprocess.PIPE,  # some servers stop at the end of their input
+                stdout=self._output,
+                stderr=self._output,
+                start_new_session=True,
+            )
+        except OSError as error:
+            self._note(f"can't run {command.arguments[0]}: {error}")
+
+    async def wait_until_listening(self, seconds: float) -> None:
+        process, deadline = self.process, time.monotonic() + seconds
+        while self.is_running() and self.process is process and time.monotonic() < deadline:
+            if _is_listening(self.number):
+                self.has_listened = True
+                return
             await asyncio.sleep(_POLL_SECONDS)
-        self._kill(name, process)
+        output = self.read_output(_ERROR_BYTES)
+        raise OSError(f"the process doesn't listen at {_HOST}:{self.number}; its last output:\n{output}")
 
-    def _kill(self, name: str, process: subprocess.Popen[bytes]) -> None:
-        if self._processes.get(name) is process:
-            del self._processes[name]
+    def read_output(self, limit: int) -> str:
+        self._refuse_if_closed()
+        self._output.seek(max(0, os.fstat(self._output.fileno()).st_size - limit - 1))
+        if len(data := self._output.read(limit + 1)) > limit:
+            data = data.partition(b"\n")[2] or data[1:]
+        return data.decode(errors="replace")
+
+    async def end(self) -> None:
+        if self.is_running() and (process := self.process):
+            _signal_group(process, is_fatal=False)
+            deadline = time.monotonic() + _TERM_SECONDS
+            while process.poll() is None and time.monotonic() < deadline:
+                await asyncio.sleep(_POLL_SECONDS)
+            if self.process is process:
+                self.kill()
+
+    def kill(self) -> None:
+        process, self.process = self.process, None
+        if process and self.command:
             _signal_group(process, is_fatal=True)
-            process.wait()
+            with process:  # closes its input
+                self._note(f"{self.command.arguments[0]} has ended with status {process.wait()}")
+
+    def close(self) -> None:
+        self.kill()
+        self.is_closed = True
+        self._reservation.close()
+        self._output.close()
+
+    def _note(self, event: str) -> None:
+        self._output.seek(max(0, os.fstat(self._output.fileno()).st_size - 1))
+        separator = "" if self._output.read(1) in (b"", b"\n") else "\n"
+        self._output.write(f"{separator}limpet: {event}\n".encode())
+
+    def _refuse_if_closed(self) -> None:
+        if self.is_closed:
+            raise OSError("its instance is closed")
 
 
 def _signal_group(process: subprocess.Popen[bytes], *, is_fatal: bool) -> None:
