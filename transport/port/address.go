@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"path"
 	"regexp"
@@ -80,11 +81,8 @@ func (s serverAddress) isOwn(host string, r *http.Request, to *Request) bool {
 	target, public := url.URL{Host: strings.ToLower(host)}, publicOrigin(r, to)
 	name := strings.TrimSuffix(target.Hostname(), ".")
 	hasOwnNumber := "127.0.0.1:"+target.Port() == s.local
-	switch name {
-	case "127.0.0.1", "localhost", "::1", "0.0.0.0", "::":
-		if hasOwnNumber {
-			return true
-		}
+	if ip, _ := netip.ParseAddr(name); hasOwnNumber && (name == "localhost" || ip.IsLoopback() || ip.IsUnspecified()) {
+		return true
 	}
 	if !strings.EqualFold(name, public.Hostname()) {
 		return false
@@ -161,7 +159,8 @@ func (s serverAddress) insistsOnHTTPS(h http.Header, r *http.Request, to *Reques
 		return false
 	}
 	seen := s.seenOrigin(r, to)
-	return seen.Scheme == "http" && target == strings.TrimSuffix(seen.Host+to.Path+"?"+r.URL.RawQuery, "?")
+	requested := strings.TrimSuffix(to.Path+"?"+r.URL.RawQuery, "?")
+	return seen.Scheme == "http" && (target == seen.Host+requested || target == seen.Host+to.Prefix+requested)
 }
 
 // confineLocation moves a Location under the prefix, and returns an error for an address at the node outside of the prefix. Clients

@@ -163,6 +163,7 @@ type worker struct {
 	client *transporttest.Client
 
 	loads, dials, openConns atomic.Int32
+	hasPublicAddress        atomic.Bool
 
 	mu        sync.Mutex
 	instances map[string]int64 // fences by key
@@ -302,7 +303,7 @@ func (w *worker) handle(ctx context.Context, r *limpetv1.PortRequest) (*limpetv1
 			return answer, nil
 		}
 	}
-	answer := &limpetv1.PortAnswer{Ports: []*limpetv1.PortStatus{{Name: "web", Number: 20417, GraceMs: grace.Milliseconds()}}}
+	answer := &limpetv1.PortAnswer{Ports: []*limpetv1.PortStatus{{Name: "web", Number: 20417, GraceMs: grace.Milliseconds(), HasPublicAddress: w.hasPublicAddress.Load()}}}
 	switch {
 	case fence != r.GetFence() || r.GetSpace() != "shop" || r.GetWorkerId() != string(w.id):
 		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}, nil

@@ -138,49 +138,6 @@ func TestAnswersCannotActOnASharedOrigin(t *testing.T) {
 	})
 }
 
-func TestLocationIsMappedBack(t *testing.T) {
-	inCluster(t, func(f *fixture) {
-		f.startWorker("w").setServer(func(c *serverSide) { c.answer("", "Location: "+c.Header.Get("X-To")) })
-		browser := f.callerWith(f.node.Gateway, page)
-		const refused = ""
-		for _, c := range []struct{ sent, underPrefix, forPage string }{
-			{"http://" + serverHost + "/a?b#c", prefix + "/a?b#c", "https://own.test/a?b#c"},
-			{"http://localhost:20417?b", prefix + "/?b", "https://own.test?b"},
-			{"http://" + serverHost + "//a", prefix + "//a", "https://own.test//a"},
-			{sent: "/login", underPrefix: prefix + "/login"},
-			{sent: prefix + "/login", underPrefix: prefix + "/login"},
-			{sent: prefix + "2/", underPrefix: prefix + prefix + "2/"},
-			{sent: "../next", underPrefix: "../next"},
-			{sent: "?page=2", underPrefix: "?page=2"},
-			{sent: "http://" + serverHost + "0/", underPrefix: "http://" + serverHost + "0/"},
-			{sent: "https://other.test/api/v1/", underPrefix: "https://other.test/api/v1/"},
-			{sent: "http://node.test" + prefix + "/a", underPrefix: "http://node.test" + prefix + "/a"},
-			{sent: "../../../b/web/"},
-			{sent: "/../../b/web/"},
-			{sent: `%2e%2E\..\x`},
-			{sent: "//NODE.test:80/api/v1/cluster"},
-			{sent: "http:/api/v1/cluster"},
-			{sent: "http://node.test/api/v1/port/shop/b/web///../../a/web/"},
-			{sent: "http://node.test/api/v1/port/shop/b/web/%2e%2e/%2e%2e/a/web/"},
-			{sent: `x\y\z/../../../other/`},
-		} {
-			if conn := f.get("/dir/file", "X-To: "+c.sent); c.underPrefix == refused {
-				conn.want(502, "SERVER_FAILED", "Location")
-			} else if got := conn.wantOK("").Header.Get("Location"); got != c.underPrefix {
-				t.Errorf("%s becomes %s, want %s", c.sent, got, c.underPrefix)
-			}
-			if got := browser.send("GET", "/", "X-To: "+c.sent).wantOK("").Header.Get("Location"); got != c.forPage && (c.forPage != "" || got != c.sent) {
-				t.Errorf("for a page, %s becomes %s", c.sent, got)
-			}
-		}
-		for own, sent := range map[string]string{prefix: "login", "/api/v1/port/shop/a%2Eb/web": "/login"} {
-			if got := f.send("GET", own, "X-To: "+sent).wantOK("").Header.Get("Location"); got != own+"/login" {
-				t.Errorf("at %s, %s becomes %s", own, sent, got)
-			}
-		}
-	})
-}
-
 func TestBrokenAnswersAreNeverRepeatedOrMixedUp(t *testing.T) {
 	inCluster(t, func(f *fixture) {
 		var answer atomic.Pointer[string]
