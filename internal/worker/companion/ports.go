@@ -6,10 +6,16 @@ package companion
 //	library:   {"has_ports": true, "instances": [...]}     in the first line
 //	companion: {"ports": true}                             in the line with the name
 //	library:   {"open_ports": {"id": N, "space": ..., "key": ..., "fence": F, "folder": ID or 0,
-//	                           "ports": [{"name": ..., "grace_ms": ...}]}}
+//	                           "ports": [{"name": ..., "grace_ms": ..., "address": "local" or "public"}]}}
 //	companion: {"answer": {"id": N, "numbers": {NAME: NUMBER}}} or {"answer": {"id": N, "error": TEXT}}
-//	library:   {"start": {"id": M, "instance": N, "port": NAME, "arguments": [...], "cwd": ..., "env": {...}}}
-//	companion: {"answer": {"id": M}} when the process listens, or {"answer": {"id": M, "error": TEXT}}
+//	library:   {"start": {"id": M, "instance": N, "port": NAME, "arguments": [...], "cwd": ..., "env": {...},
+//	                      "no_wait": BOOL, "in_load": BOOL}}
+//	companion: {"answer": {"id": M}} when the process listens or at once with no_wait, or {"answer": {"id": M, "error": TEXT}}
+//	companion: {"ended": N}            after ports_ready: a process with in_load has listened and then ended, so the library replaces
+//	                                   its instance
+//	library:   {"port_output": {"id": M, "instance": N, "port": NAME}}
+//	companion: {"answer": {"id": M, "output": TEXT}} or {"answer": {"id": M, "error": TEXT}}
+//	library:   {"call_ended": N}       has no answer; the next request starts an ended process without a pause
 //	library:   {"cancel_start": M}     ends the process unless it listens already; the start still gets its answer
 //	library:   {"ports_ready": N}      has no answer; requests are forwarded from now on
 //	library:   {"drain_ports": {"id": M, "instance": N, "timeout_ms": T}}     answered when all connections have ended or are cut
@@ -17,13 +23,14 @@ package companion
 //	companion: {"lost": N}             the numbers couldn't be reserved again, so the library drops its instance
 //
 // The processes and the reservations end with the companion. So its successor gets all instances in "instances", as in open_ports
-// and with "is_ready". Each port also has its "number", and its latest "start" if that has succeeded; the next request repeats it.
-// The library then repeats its unanswered lines.
+// and with "is_ready". Each port also has its "number", and its latest "start", which the next request repeats. That start
+// keeps "in_load" only if it has succeeded, and the successor then sends "ended". The library repeats its unanswered lines.
 //
 // The lines of one instance take effect in their order, but in other goroutines. So neither a slow process nor a full pipe keeps
 // the companion from reading its input, and from watching its parent.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,6 +134,24 @@ func (s *portServer) apply(u update) {
 			}
 		})
 	}
+	if request := u.PortOutput; request != nil {
+		s.enqueue(request.Instance, func(ports *workerport.Instance, admitNext func()) {
+			admitNext()
+			if ports == nil {
+				s.answer(answer{ID: request.ID}, fmt.Errorf("read the output of the port %q: %w", request.Port, workerport.ErrClosed))
+				return
+			}
+			text, err := ports.Output(s.ctx, request.Port)
+			s.answer(answer{ID: request.ID, Output: &text}, err)
+		})
+	}
+	if u.CallEnded != nil {
+		s.enqueue(*u.CallEnded, func(ports *workerport.Instance, _ func()) {
+			if ports != nil {
+				ports.CallEnded()
+			}
+		})
+	}
 	if request := u.DrainPorts; request != nil {
 		s.enqueue(request.Instance, func(ports *workerport.Instance, admitNext func()) {
 			ctx, cancel := context.WithTimeout(s.ctx, time.Duration(request.TimeoutMs)*time.Millisecond)
@@ -155,15 +180,19 @@ func (s *portServer) apply(u update) {
 // open reserves the numbers of an instance, once its folder is locked, and passes the result to report.
 func (s *portServer) open(request portsRequest, report func(*workerport.Instance, error)) {
 	spec := workerport.Spec{Space: request.Space, Key: request.Key, Fence: request.Fence}
+	spec.OnNeedsReload = func() { s.library.send(message{Ended: &request.ID}) }
+	var invalid error
 	for _, port := range request.Ports {
-		wanted := workerport.PortSpec{Name: port.Name, Grace: time.Duration(port.GraceMs) * time.Millisecond, Number: port.Number}
+		isPublic, err := workerport.ParseAddress(cmp.Or(port.Address, "local"))
+		invalid = cmp.Or(invalid, err)
+		wanted := workerport.PortSpec{Name: port.Name, Grace: time.Duration(port.GraceMs) * time.Millisecond, HasPublicAddress: isPublic, Number: port.Number}
 		if port.Start != nil {
 			wanted.Started = new(port.Start.command())
 		}
 		spec.Ports = append(spec.Ports, wanted)
 	}
-	awaitLock := func() (*os.File, error) { return nil, nil }
-	if request.Folder != 0 {
+	awaitLock := func() (*os.File, error) { return nil, invalid }
+	if request.Folder != 0 && invalid == nil {
 		awaitLock = s.folders.lockOf(request.Folder)
 	}
 	opened := make(chan struct{})

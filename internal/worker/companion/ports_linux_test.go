@@ -237,3 +237,37 @@ func TestSuccessorRestoresThePorts(t *testing.T) {
 		t.Errorf("the old server still runs, or the new one has the environment %q", env)
 	}
 }
+
+func TestLinesOfServers(t *testing.T) {
+	node := startPortNode(t)
+	l := node.startCompanion(t, withPorts)
+	session := <-node.tunnels
+	l.send(t, `{"open_ports": {"id": 9, "ports": [{"name": "web", "address": "remote"}]}}`)
+	wantAnswer(t, l.nextAnswer(), `{"id":9,"error":"E"}`)
+	l.send(t, `{"port_output": {"id": 10, "instance": 9, "port": "web"}}`)
+	wantAnswer(t, l.nextAnswer(), `{"id":10,"error":"E"}`)
+	l.send(t, `{"open_ports": {"id": 1, "space": "work", "key": "k", "fence": 1, "ports": [{"name": "web", "address": "public"}]}}`)
+	l.nextAnswer()
+	l.send(t, `{"port_output": {"id": 2, "instance": 1, "port": "web"}}`)
+	wantAnswer(t, l.nextAnswer(), `{"id":2,"output":""}`)
+	l.send(t, `{"start": {"id": 3, "instance": 1, "port": "web", "arguments": ["sh", "-c", "echo broken; exit 3"], "no_wait": true}}`)
+	l.send(t, `{"call_ended": 1, "port_output": {"id": 4, "instance": 1, "port": "web"}}`)
+	if got := l.answers(2); got[3].Error != "" || !strings.HasPrefix(*got[4].Output, "broken\nlimpet: ") {
+		t.Errorf("got %+v, want a start without an error, and its output", got)
+	}
+
+	command := serverCommand(t, "plain")
+	command.InLoad = true
+	must(t, l.in.Encode(update{PortsReady: new(int64(1)), Start: &startRequest{command, 5, 1, "web"}}))
+	wantAnswer(t, l.nextAnswer(), `{"id":5}`)
+	_, described, err := session.Open(t.Context(), &limpetv1.PortRequest{WorkerId: "w", Space: "work", Key: "k", Fence: 1, WithOutput: true})
+	if must(t, err); !described.GetPorts()[0].GetHasPublicAddress() || !strings.HasPrefix(described.GetPorts()[0].GetOutput(), "broken\n") {
+		t.Errorf("got %v, want a public address and the output", described)
+	}
+	_, pid := dialKey(t, session, limpetv1.PortAnswer_CONNECTED)
+	must(t, syscall.Kill(pid, syscall.SIGKILL))
+	if got := *l.next(func(m message) bool { return m.Ended != nil }).Ended; got != 1 {
+		t.Errorf("got the end of instance %d, want 1", got)
+	}
+	dialKey(t, session, limpetv1.PortAnswer_NO_INSTANCE)
+}

@@ -79,6 +79,7 @@ type portsRequest struct {
 type portSettings struct {
 	Name    string       `json:"name"`
 	GraceMs int64        `json:"grace_ms"`
+	Address string       `json:"address,omitempty"`
 	Number  int          `json:"number"`
 	Start   *commandLine `json:"start"`
 }
@@ -87,15 +88,23 @@ type commandLine struct {
 	Arguments []string          `json:"arguments"`
 	Cwd       string            `json:"cwd"`
 	Env       map[string]string `json:"env"`
+	NoWait    bool              `json:"no_wait"`
+	InLoad    bool              `json:"in_load"`
 }
 
 func (c commandLine) command() workerport.Command {
-	return workerport.Command{Args: c.Arguments, Dir: c.Cwd, Env: c.Env}
+	return workerport.Command{Args: c.Arguments, Dir: c.Cwd, Env: c.Env, NoWait: c.NoWait, InLoad: c.InLoad}
 }
 
 type startRequest struct {
 	commandLine
 
+	ID       int64  `json:"id"`
+	Instance int64  `json:"instance"`
+	Port     string `json:"port"`
+}
+
+type outputRequest struct {
 	ID       int64  `json:"id"`
 	Instance int64  `json:"instance"`
 	Port     string `json:"port"`
@@ -134,6 +143,8 @@ type update struct {
 	Start       *startRequest    `json:"start"`
 	CancelStart *int64           `json:"cancel_start"`
 	PortsReady  *int64           `json:"ports_ready"`
+	PortOutput  *outputRequest   `json:"port_output"`
+	CallEnded   *int64           `json:"call_ended"`
 	DrainPorts  *endPortsRequest `json:"drain_ports"`
 	ClosePorts  *endPortsRequest `json:"close_ports"`
 }
@@ -166,6 +177,7 @@ type message struct {
 	DiskError string  `json:"disk_error,omitempty"`
 	Answer    *answer `json:"answer,omitempty"`
 	Lost      *int64  `json:"lost,omitempty"`
+	Ended     *int64  `json:"ended,omitempty"`
 	Info      string  `json:"info,omitempty"`
 
 	// ServesPorts confirms that the companion serves ports. The previous release's libraries refuse a companion without it.
@@ -182,6 +194,7 @@ type answer struct {
 	IsStale bool   `json:"is_stale,omitempty"`
 
 	Numbers map[string]int `json:"numbers,omitempty"`
+	Output  *string        `json:"output,omitempty"`
 }
 
 // output sends messages to the library. As a handler of a logger, it sends the warnings. The library drops repeated ones.

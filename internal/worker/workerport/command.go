@@ -25,15 +25,40 @@ type Command struct {
 	Dir string
 	// Env is added to the host's PATH, HOME and LANG, and can replace them. PORT is always the port's number.
 	Env map[string]string
+
+	// NoWait makes [Instance.Start] return before the process listens.
+	NoWait bool
+	// InLoad is true if the instance's load waits for the start. The rest of the load may prepare the server, so the instance must
+	// be loaded again if the process listens and later ends by itself; see [Instance.NeedsReload].
+	InLoad bool
 }
 
-// resolve checks the command, and returns it as the supervisor needs it.
-func (c Command) resolve(number int) (resolved supervisor.Command, err error) {
+// check returns an error if the command can never work. A missing program or directory can still appear.
+func (c Command) check() error {
 	if len(c.Args) == 0 || c.Args[0] == "" {
-		return resolved, fmt.Errorf("the arguments are %q: must start with the name of a program", c.Args)
+		return fmt.Errorf("the arguments are %q: must start with the name of a program", c.Args)
 	}
 	if i := slices.IndexFunc(c.Args, hasZeroByte); i >= 0 {
-		return resolved, fmt.Errorf("argument %d is %q: must not contain a zero byte", i, c.Args[i])
+		return fmt.Errorf("argument %d is %q: must not contain a zero byte", i, c.Args[i])
+	}
+	if hasZeroByte(c.Dir) {
+		return fmt.Errorf("the working directory is %q: must not contain a zero byte", c.Dir)
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.Env)) {
+		if name == "" || strings.ContainsAny(name, "=\x00") {
+			return fmt.Errorf("env has the name %q: must not be empty, or contain = or a zero byte", name)
+		}
+		if hasZeroByte(c.Env[name]) { // the value can be a secret
+			return fmt.Errorf("the value of %s in env must not contain a zero byte", name)
+		}
+	}
+	return nil
+}
+
+// resolve finds the command's directory and program, and returns the command as the supervisor needs it.
+func (c Command) resolve(number int) (resolved supervisor.Command, err error) {
+	if err := c.check(); err != nil { // no start has checked a restored command
+		return resolved, err
 	}
 	resolved.Args = c.Args
 	if resolved.Dir, err = filepath.Abs(c.Dir); err != nil {
@@ -51,12 +76,6 @@ func (c Command) resolve(number int) (resolved supervisor.Command, err error) {
 	maps.Copy(env, c.Env)
 	env["PORT"] = strconv.Itoa(number)
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		if name == "" || strings.ContainsAny(name, "=\x00") {
-			return resolved, fmt.Errorf("env has the name %q: must not be empty, or contain = or a zero byte", name)
-		}
-		if hasZeroByte(env[name]) { // the value can be a secret
-			return resolved, fmt.Errorf("the value of %s in env must not contain a zero byte", name)
-		}
 		resolved.Env = append(resolved.Env, name+"="+env[name])
 	}
 	resolved.Path, err = findProgram(c.Args[0], resolved.Dir, env["PATH"])

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/worker/workerport/supervisor"
 )
 
 // dialTimeout limits a dial that gets no answer, because the server's queue of connections is full.
@@ -18,6 +19,8 @@ const dialTimeout = 30 * time.Second
 
 // errNotReady means that the instance admits no connections.
 var errNotReady = errors.New("the instance isn't ready")
+
+var errSlowStart = errors.New("the port's process was started, but doesn't listen")
 
 // Handle answers the request of a node. If it returns a connection, the caller must close it. The connection has the methods
 // of a [net.TCPConn]. Handle waits while the port's process starts, and starts a process that has ended again.
@@ -30,7 +33,13 @@ func (h *Host) Handle(ctx context.Context, request *limpetv1.PortRequest) (*limp
 	}
 	p := inst.port(request.GetPort())
 	if request.GetPort() == "" {
-		return inst.describe(limpetv1.PortAnswer_DESCRIBED), nil
+		answer := inst.describe(limpetv1.PortAnswer_DESCRIBED)
+		if request.GetWithOutput() {
+			for i, status := range answer.GetPorts() {
+				status.Output = inst.ports[i].output(ctx)
+			}
+		}
+		return answer, nil
 	}
 	if p == nil {
 		return inst.describe(limpetv1.PortAnswer_UNKNOWN_PORT), nil
@@ -53,7 +62,7 @@ func (h *Host) Handle(ctx context.Context, request *limpetv1.PortRequest) (*limp
 func (inst *Instance) describe(outcome limpetv1.PortAnswer_Outcome) *limpetv1.PortAnswer {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	if !inst.isReady { // the ports still show why a load hangs
+	if !inst.admitsConnections() { // the ports still show why a load hangs
 		outcome = limpetv1.PortAnswer_NO_INSTANCE
 	}
 	answer := &limpetv1.PortAnswer{Outcome: outcome}
@@ -67,6 +76,7 @@ func (inst *Instance) describe(outcome limpetv1.PortAnswer_Outcome) *limpetv1.Po
 func (p *port) status() *limpetv1.PortStatus {
 	status := &limpetv1.PortStatus{
 		Name: p.name, Number: int32(p.number), GraceMs: p.grace.Milliseconds(), Restarts: int32(p.restarts), Connections: int32(len(p.conns)),
+		HasPublicAddress: p.hasPublicAddress,
 	}
 	switch {
 	case p.process != nil && p.process.state == starting:
@@ -92,24 +102,31 @@ func (p *port) connect(ctx context.Context) (*conn, error) {
 	inst := p.inst
 	var refusedSince time.Time
 	for {
-		server, err := p.awaitServer(ctx)
+		server, running, err := p.awaitServer(ctx)
+		if errors.Is(err, errSlowStart) {
+			err = withOutput(err, p.output(ctx))
+		}
 		if err != nil {
 			return nil, err
 		}
 		dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
-		tcp, err := p.dial(dialCtx)
+		var tcp *net.TCPConn
+		if server == nil {
+			tcp, err = p.dial(dialCtx)
+		} else {
+			tcp, err = server.dial(dialCtx, running)
+		}
 		cancel()
 
 		inst.mu.Lock()
-		isSameServer := inst.isReady && p.process == server && (p.command == nil || server.state == listening)
-		changed, failure := inst.changed, p.failure
+		isSameServer := inst.admitsConnections() && p.process == server && (server == nil || server.state == listening)
+		changed := inst.changed
 		if err == nil && isSameServer {
 			c := &conn{tcp, p}
 			p.conns[c] = struct{}{}
 			inst.mu.Unlock()
 			return c, nil
 		}
-		hasProcess := p.command != nil
 		inst.mu.Unlock()
 
 		if err == nil {
@@ -122,19 +139,17 @@ func (p *port) connect(ctx context.Context) (*conn, error) {
 			refusedSince = time.Now()
 		case time.Since(refusedSince) < inst.host.timing.listenPatience:
 			pause(ctx, dialPause(refusedSince), changed)
-		case hasProcess:
-			return nil, fmt.Errorf("the port's process runs, but accepts no connection: %w", err)
-		case failure != nil:
-			return nil, fmt.Errorf("the port's process wasn't started: %w", failure)
+		case server != nil:
+			return nil, withOutput(fmt.Errorf("the port's process runs, but accepts no connection: %w", err), running.Output(ctx))
 		default:
-			return nil, fmt.Errorf("the instance has started no process for the port, and its own code doesn't listen on 127.0.0.1; call start in load, and wait for it: %w", err)
+			return nil, fmt.Errorf("the instance has started no process for the port, and its own code doesn't listen on 127.0.0.1; call start in load: %w", err)
 		}
 	}
 }
 
 // awaitServer waits until the port's process listens, and starts it again if it has ended. If the instance's own code may listen,
-// it returns at once. The result is the port's latest process, or nil. A request waits for only one start that fails.
-func (p *port) awaitServer(ctx context.Context) (*process, error) {
+// it returns nil at once. A request waits for only one start that fails.
+func (p *port) awaitServer(ctx context.Context) (*process, *supervisor.Process, error) {
 	inst, limits := p.inst, p.inst.host.timing
 	giveUp := time.Now().Add(limits.restartPatience)
 	var awaited *process
@@ -143,29 +158,28 @@ func (p *port) awaitServer(ctx context.Context) (*process, error) {
 	for {
 		proc, wait := p.process, limits.restartPatience
 		switch {
-		case !inst.isReady:
-			return nil, errNotReady
+		case !inst.admitsConnections():
+			return nil, nil, errNotReady
 		case ctx.Err() != nil:
-			return nil, context.Cause(ctx)
+			return nil, nil, context.Cause(ctx)
 		case proc != nil && proc.state == starting:
 			awaited = proc
-			if proc.isRestart {
+			if !proc.isAwaited {
 				if wait = time.Until(giveUp); wait <= 0 {
-					err := fmt.Errorf("the port's process was started again, but doesn't listen at %s after %v; %s", p.address(), limits.restartPatience, listenHint)
-					return nil, errors.Join(err, p.failure)
+					return nil, nil, fmt.Errorf("%w at %s after %v; %s", errSlowStart, p.address(), limits.restartPatience, listenHint)
 				}
 			}
 		case proc != nil && proc == awaited && proc.state == ended:
-			return nil, p.failure
+			return nil, nil, p.failure
 		case p.command == nil || (proc != nil && proc.state == listening):
-			return proc, nil
+			return proc, p.running, nil
 		default:
 			if wait = time.Until(p.restartAt); wait > limits.shortPause {
-				return nil, fmt.Errorf("the port's process keeps ending, so its next start is in %v: %w", wait.Round(time.Second), p.failure)
+				return nil, nil, fmt.Errorf("the port's process keeps ending, so its next start is in %v: %w", wait.Round(time.Second), p.failure)
 			}
 			if wait <= 0 {
 				p.restarts++
-				awaited = p.launch(p.command, true) //nolint:contextcheck // the process outlives the request
+				awaited = p.launch(false) //nolint:contextcheck // the process outlives the request
 				continue
 			}
 		}

@@ -1,13 +1,14 @@
 // Package workerport has the ports of a worker's instances: it reserves their numbers, runs their processes, and connects the
 // requests of nodes to them. Go workers use it directly, and the companion uses it for Python and TypeScript.
 //
-// A request must never reach the server of another instance. Three rules ensure that:
+// A request must never reach the server of another instance. Four rules ensure that:
 //
 //  1. A number is reserved among all workers of the machine until the instance has closed and its processes have ended
 //     (number.go). So no other instance's server listens there.
 //  2. A request names its instance with the fence. The instance admits a connection only after the dial, under the lock with
 //     which it closes (forward.go). In the other order, a slow dial could reach the next owner of the number.
 //  3. A process starts only after its predecessor is gone, and only if nothing else listens at the number (process.go).
+//  4. On Linux, a port with a process admits a connection only if the listener belongs to that process (listener.go).
 //
 // Package supervisor ends the processes if the worker dies.
 package workerport
@@ -21,13 +22,18 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/worker/workerport/supervisor"
 )
 
 const maxNameBytes = 32
 
 // ErrClosed is returned for an instance that is closed, and by a host that was killed.
 var ErrClosed = errors.New("the instance's ports are closed")
+
+var errNoSuchPort = errors.New("the instance has no such port")
 
 // timing has the time limits of a host. Only tests change them.
 type timing struct {
@@ -40,8 +46,9 @@ type timing struct {
 	// listenPatience is how long a request repeats a refused dial. The server may be reloading itself, or may have just died.
 	listenPatience time.Duration
 	// slowStart is the time after which a process that doesn't listen gets a warning. It may be listening at another address.
+	// It also limits the wait of [Instance.Output].
 	slowStart time.Duration
-	// restartPatience limits a request's wait for a restart. The process goes on, so that a slow server comes back too.
+	// restartPatience limits a request's wait for a start that no caller awaits. The process goes on, so that a slow server comes up too.
 	restartPatience time.Duration
 	// The first restart has no pause. The second one has firstPause, which then doubles up to maxPause. A process that has
 	// listened for maxPause begins anew. Requests wait through a pause of up to shortPause, and fail during a longer one.
@@ -53,6 +60,8 @@ type Host struct {
 	logger *slog.Logger
 	timing timing
 	killed chan struct{}
+
+	hasWarnedOfListeners atomic.Bool
 
 	mu        sync.Mutex
 	instances map[instanceID]*Instance // nil after Kill
@@ -71,6 +80,9 @@ type Spec struct {
 	Ports      []PortSpec
 	// Lock is the lock of the instance's folder, or nil. The instance and its supervisors keep copies until their end.
 	Lock *os.File
+	// OnNeedsReload, unless it is nil, is called once, in a new goroutine, when [Instance.NeedsReload] becomes true. That waits for the
+	// first [Instance.Ready], because the load can still start its server again.
+	OnNeedsReload func()
 }
 
 // PortSpec describes one port.
@@ -78,7 +90,10 @@ type PortSpec struct {
 	Name string
 	// Grace limits how long [Instance.Drain] waits for the port's connections.
 	Grace time.Duration
-	// Number and Started are set only to restore an instance that has outlived its host. The next request runs Started.
+	// HasPublicAddress tells the nodes to send the caller's address in Host and Origin.
+	HasPublicAddress bool
+	// Number and Started are set only to restore an instance that has outlived its host. The next request runs Started, unless it
+	// has InLoad, in which case the instance needs a reload.
 	Number  int
 	Started *Command
 }
@@ -104,10 +119,18 @@ func CheckName(name string) error {
 	return nil
 }
 
+// ParseAddress returns the value of [PortSpec.HasPublicAddress] for a port's option address.
+func ParseAddress(address string) (isPublic bool, _ error) {
+	if address != "local" && address != "public" {
+		return false, fmt.Errorf("the port's address is %q: must be local or public", address)
+	}
+	return address == "public", nil
+}
+
 // Open reserves the numbers of an instance's ports. Requests reach the instance after [Instance.Ready], and no longer reach an
 // earlier instance with the same key and fence. The caller must call [Instance.Close].
 func (h *Host) Open(spec Spec) (_ *Instance, err error) {
-	inst := &Instance{host: h, id: instanceID{spec.Space, spec.Key, spec.Fence}, changed: make(chan struct{})}
+	inst := &Instance{host: h, id: instanceID{spec.Space, spec.Key, spec.Fence}, onNeedsReload: spec.OnNeedsReload, changed: make(chan struct{})}
 	defer func() {
 		if err != nil {
 			inst.release()
@@ -125,13 +148,19 @@ func (h *Host) Open(spec Spec) (_ *Instance, err error) {
 		if inst.port(wanted.Name) != nil {
 			return nil, fmt.Errorf("two ports have the name %q: each port needs a name of its own", wanted.Name)
 		}
-		p := &port{inst: inst, name: wanted.Name, grace: wanted.Grace, command: wanted.Started, conns: map[*conn]struct{}{}}
+		p := &port{inst: inst, name: wanted.Name, grace: wanted.Grace, hasPublicAddress: wanted.HasPublicAddress, command: wanted.Started, conns: map[*conn]struct{}{}}
 		if p.number, p.reservation, err = reserve(wanted.Number, h.timing.restorePatience); err != nil {
 			return nil, fmt.Errorf("reserve a number for the port %q: %w", wanted.Name, err)
 		}
 		inst.ports = append(inst.ports, p)
 	}
 	slices.SortFunc(inst.ports, func(a, b *port) int { return strings.Compare(a.name, b.name) })
+	for _, p := range inst.ports {
+		if p.command != nil && p.command.InLoad {
+			p.failure = errors.New("the process has ended with the companion")
+			p.requireReload(p.failure)
+		}
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.instances == nil {
@@ -166,8 +195,9 @@ type Instance struct {
 	closeOnce sync.Once
 
 	// mu also guards the changing fields of the ports and their processes.
-	mu                sync.Mutex
-	isReady, isClosed bool
+	mu                          sync.Mutex
+	isReady, wasReady, isClosed bool
+	onNeedsReload               func() // nil after its call
 	// changed is closed and replaced after each change that a request or a drain can wait for.
 	changed chan struct{}
 }
@@ -179,11 +209,18 @@ type port struct {
 	number      int
 	reservation reservation
 
+	hasPublicAddress bool
+
 	conns map[*conn]struct{}
-	// command is set once the process of the latest Start has listened. If it is nil, the instance's own code may listen.
+	// command belongs to the latest Start. If it is nil, the instance's own code may listen.
 	command *Command
 	// process is the latest process, or nil.
 	process *process
+	// running is set while a process runs, and pastOutput has the output of its predecessors.
+	running    *supervisor.Process
+	pastOutput string
+	// needsReload is true if the process that the instance's load has awaited has ended by itself.
+	needsReload bool
 	// failure is the reason why the last process has ended or never listened.
 	failure  error
 	restarts int
@@ -220,8 +257,51 @@ func (inst *Instance) Number(name string) int {
 func (inst *Instance) Ready() {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	inst.isReady = !inst.isClosed
+	inst.isReady, inst.wasReady = !inst.isClosed, true
+	inst.announceReload()
 	inst.notify()
+}
+
+// NeedsReload reports whether a process that the instance's load has awaited has ended by itself. No port of the instance admits
+// connections then, so a node asks for a load. The caller should close the instance before its next call.
+func (inst *Instance) NeedsReload() bool {
+	inst.mu.Lock()
+	defer inst.mu.Unlock()
+	return inst.needsReload()
+}
+
+func (inst *Instance) needsReload() bool {
+	return slices.ContainsFunc(inst.ports, func(p *port) bool { return p.needsReload })
+}
+
+// admitsConnections needs inst.mu.
+func (inst *Instance) admitsConnections() bool { return inst.isReady && !inst.needsReload() }
+
+// requireReload records the end of a process that the load has awaited. Once the instance is open, the caller must hold its mu.
+func (p *port) requireReload(reason error) {
+	p.needsReload = true
+	go p.warn("the process of a port has ended; load has waited for it, so the instance is loaded again before its next call or request", reason)
+	p.inst.announceReload()
+}
+
+// announceReload needs inst.mu.
+func (inst *Instance) announceReload() {
+	if inst.wasReady && inst.onNeedsReload != nil && inst.needsReload() {
+		go inst.onNeedsReload()
+		inst.onNeedsReload = nil
+	}
+}
+
+// CallEnded lets the next request start an ended process without a pause, because the call may have repaired its files.
+func (inst *Instance) CallEnded() {
+	inst.mu.Lock()
+	defer inst.mu.Unlock()
+	for _, p := range inst.ports {
+		if !p.restartAt.IsZero() {
+			p.restartAt = time.Time{}
+			inst.notify()
+		}
+	}
 }
 
 // Drain refuses new connections, and waits until the open ones have ended, at most for their port's grace or until ctx ends.

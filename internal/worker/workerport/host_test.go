@@ -30,6 +30,13 @@ func wantError(t *testing.T, err error, parts ...string) {
 	}
 }
 
+func wantText(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	if slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(text, part) }) {
+		t.Fatalf("got %q, want a text with %q", text, parts)
+	}
+}
+
 func inBackground[Result any](step func() Result) chan Result {
 	result := make(chan Result, 1)
 	go func() { result <- step() }()

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -18,6 +19,10 @@ const (
 	// The pause between two dials grows with the time that has passed, so it adds at most a tenth to a start.
 	minDialPause = 2 * time.Millisecond
 	maxDialPause = 100 * time.Millisecond
+
+	// A start that keeps failing is repeated at least so often that it runs for one part in failedStartShare of the time. So the
+	// repair of a server that fails quickly takes effect within seconds.
+	failedStartShare = 5
 
 	listenHint = "the server must listen on 127.0.0.1 at the port's number, which is also in PORT; localhost can mean ::1, which Limpet doesn't use"
 )
@@ -35,9 +40,11 @@ const (
 
 // process is one attempt to run a port's command.
 type process struct {
-	port      *port
-	command   *Command
-	isRestart bool
+	port    *port
+	command *Command
+	// isAwaited is true if a caller waits for the start, and so gets its error.
+	isAwaited bool
+	listeners ownListeners
 	// stop ends the process with SIGTERM. Its argument is the reason.
 	stop context.CancelCauseFunc
 	// started is closed when the process listens, or has failed before that with startErr.
@@ -52,9 +59,11 @@ type process struct {
 }
 
 // Start starts the process of a port, and returns when it listens. It first ends the port's previous process, unless the command
-// is invalid. If ctx ends before the process listens, Start ends the process. An error contains the last output.
+// can never work. If ctx ends before the process listens, Start ends the process. An error contains the last output. With
+// [Command.NoWait], Start returns at once, and ignores ctx.
 //
-// If the process later ends by itself, the next request starts it again. A process that has never listened isn't started again.
+// If the start fails, also because ctx has ended, or if the process later ends by itself, the next request starts it again.
+// [Command.InLoad] has the exception.
 func (inst *Instance) Start(ctx context.Context, name string, command Command) error {
 	return inst.BeginStart(ctx, name, command)()
 }
@@ -62,9 +71,9 @@ func (inst *Instance) Start(ctx context.Context, name string, command Command) e
 // BeginStart is like [Instance.Start], but returns the wait as a function, which the caller must call. The order of the calls
 // of BeginStart decides which process replaces the other.
 func (inst *Instance) BeginStart(ctx context.Context, name string, command Command) (wait func() error) {
-	proc, err := inst.replaceProcess(ctx, name, &Command{slices.Clone(command.Args), command.Dir, maps.Clone(command.Env)})
+	proc, err := inst.replaceProcess(ctx, name, command)
 	return func() error {
-		if err == nil {
+		if err == nil && !command.NoWait {
 			err = proc.awaitStart(ctx)
 		}
 		if err != nil {
@@ -74,26 +83,29 @@ func (inst *Instance) BeginStart(ctx context.Context, name string, command Comma
 	}
 }
 
-func (inst *Instance) replaceProcess(ctx context.Context, name string, command *Command) (*process, error) {
+func (inst *Instance) replaceProcess(ctx context.Context, name string, command Command) (_ *process, err error) {
 	p := inst.port(name)
 	if p == nil {
-		return nil, errors.New("the instance has no such port")
+		return nil, errNoSuchPort
 	}
-	resolved, err := command.resolve(p.number)
-	if err != nil {
+	if err := command.check(); err != nil {
 		return nil, err
 	}
-	command.Dir = resolved.Dir // a restart must not depend on the host's later directory
+	command.Args, command.Env = slices.Clone(command.Args), maps.Clone(command.Env)
+	if command.Dir, err = filepath.Abs(command.Dir); err != nil { // a restart must not depend on the host's later directory
+		return nil, fmt.Errorf("find the working directory: %w", err)
+	}
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
 	if inst.isClosed {
 		return nil, ErrClosed
 	}
-	if ctx.Err() != nil {
+	if ctx.Err() != nil && !command.NoWait {
 		return nil, context.Cause(ctx)
 	}
-	p.command, p.restartAt, p.nextPause = nil, time.Time{}, 0
-	return p.launch(command, false), nil //nolint:contextcheck // the process outlives its start
+	p.command, p.restartAt, p.nextPause = &command, time.Time{}, 0
+	p.needsReload = p.needsReload && !command.InLoad // the load itself has started its server again
+	return p.launch(!command.NoWait), nil            //nolint:contextcheck // the process outlives its start
 }
 
 func (proc *process) awaitStart(ctx context.Context) error {
@@ -115,10 +127,10 @@ func (proc *process) awaitStart(ctx context.Context) error {
 	return proc.startErr
 }
 
-// launch replaces the port's process. The caller must hold the instance's mu.
-func (p *port) launch(command *Command, isRestart bool) *process {
+// launch replaces the port's process with a new run of its command. The caller must hold the instance's mu.
+func (p *port) launch(isAwaited bool) *process {
 	ctx, stop := context.WithCancelCause(context.Background())
-	proc := &process{port: p, command: command, isRestart: isRestart, stop: stop, started: make(chan struct{}), gone: make(chan struct{})}
+	proc := &process{port: p, command: p.command, isAwaited: isAwaited, stop: stop, started: make(chan struct{}), gone: make(chan struct{})}
 	previous := p.process
 	if previous != nil {
 		previous.stop(ErrReplaced)
@@ -136,16 +148,20 @@ func (proc *process) run(ctx context.Context, previous *process) {
 		select {
 		case <-previous.gone:
 		case <-ctx.Done():
-			proc.recordEnd(ctx, context.Cause(ctx), 0)
+			proc.recordEnd(ctx, proc.notStartedError(context.Cause(ctx)), nil, 0)
 			<-previous.gone
 			return
 		}
 	}
+	began := time.Now()
 	running, err := proc.spawn(ctx)
 	if err != nil {
-		proc.recordEnd(ctx, err, 0)
+		proc.recordEnd(ctx, proc.notStartedError(err), nil, 0)
 		return
 	}
+	proc.port.inst.mu.Lock()
+	proc.port.running = running
+	proc.port.inst.mu.Unlock()
 	go func() {
 		select {
 		case <-proc.port.inst.host.killed:
@@ -154,32 +170,35 @@ func (proc *process) run(ctx context.Context, previous *process) {
 		}
 	}()
 
-	var uptime time.Duration
-	hasListened := proc.awaitListening(ctx, running)
+	hasListened, refusal := proc.awaitListening(ctx, running)
 	if hasListened {
-		began := time.Now()
+		began = time.Now()
 		select {
 		case <-running.Ended():
 		case <-ctx.Done():
 		}
-		uptime = time.Since(began)
 	}
 	running.Stop()
 	<-running.Ended()
+	program, address := proc.command.Args[0], proc.port.address()
 	switch err = context.Cause(ctx); {
+	case refusal != nil:
+		err = fmt.Errorf("%s was stopped: %w", program, refusal)
 	case err != nil && !hasListened:
-		err = fmt.Errorf("%w, and the process didn't listen yet at %s; %s", err, proc.port.address(), listenHint)
+		err = fmt.Errorf("%w, and the process didn't listen yet at %s; %s", err, address, listenHint)
 	case err != nil:
+		err = fmt.Errorf("%s was stopped: %w", program, err)
 	case hasListened:
-		err = fmt.Errorf("%s %s", proc.command.Args[0], running.End().Status)
+		err = fmt.Errorf("%s %s", program, running.Status())
 	default:
-		err = fmt.Errorf("before it listened at %s, %s %s", proc.port.address(), proc.command.Args[0], running.End().Status)
+		err = fmt.Errorf("before it listened at %s, %s %s", address, program, running.Status())
 	}
-	if output := running.End().Output; output != "" {
-		err = fmt.Errorf("%w. Its last output:\n%s", err, output)
-	}
-	proc.recordEnd(ctx, err, uptime)
+	proc.recordEnd(ctx, err, running, time.Since(began))
 	<-running.Gone()
+}
+
+func (proc *process) notStartedError(reason error) error {
+	return fmt.Errorf("%s wasn't started: %w", proc.command.Args[0], reason)
 }
 
 func (proc *process) spawn(ctx context.Context) (*supervisor.Process, error) {
@@ -188,7 +207,8 @@ func (proc *process) spawn(ctx context.Context) (*supervisor.Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.isListening(ctx) {
+	if c, err := p.dial(ctx); err == nil {
+		_ = c.Close()
 		return nil, fmt.Errorf("another server already listens at %s", p.address())
 	}
 	if ctx.Err() != nil {
@@ -198,41 +218,47 @@ func (proc *process) spawn(ctx context.Context) (*supervisor.Process, error) {
 	return supervisor.Start(command)
 }
 
-func (p *port) isListening(ctx context.Context) bool {
-	c, err := p.dial(ctx)
-	if err == nil {
-		_ = c.Close()
-	}
-	return err == nil
-}
-
-// awaitListening completes the start when the process listens. It returns false if the process has ended or must be stopped.
-func (proc *process) awaitListening(ctx context.Context, running *supervisor.Process) bool {
-	p := proc.port
-	slow := time.After(p.inst.host.timing.slowStart)
-	for began := time.Now(); !p.isListening(ctx); {
+// awaitListening completes the start when the process listens. It returns false if the process has ended or must be stopped, and
+// also an error if another server has taken the number.
+func (proc *process) awaitListening(ctx context.Context, running *supervisor.Process) (hasListened bool, refusal error) {
+	p, limits := proc.port, proc.port.inst.host.timing
+	began, slow := time.Now(), time.After(limits.slowStart)
+	for lastFree := began; ; {
+		c, err := proc.dial(ctx, running)
+		if err == nil {
+			_ = c.Close()
+			break
+		}
+		// One refusal proves nothing: a search can miss a socket while it passes from one process to another.
+		if !errors.Is(err, errForeignListener) {
+			lastFree = time.Now()
+		} else if time.Since(lastFree) > limits.listenPatience {
+			return false, err
+		}
 		select {
 		case <-slow:
 			p.inst.mu.Lock()
 			proc.isSlow = true
 			p.inst.mu.Unlock()
-			go p.warn("still waiting for the process of a port", p.notListeningError())
+			go func() {
+				p.warn("still waiting for the process of a port", withOutput(p.notListeningError(), running.Output(ctx)))
+			}()
 		case <-time.After(dialPause(began)):
 		case <-running.Ended():
-			return false
+			return false, nil
 		case <-ctx.Done():
-			return false
+			return false, nil
 		}
 	}
 	p.inst.mu.Lock()
 	defer p.inst.mu.Unlock()
 	if ctx.Err() != nil {
-		return false
+		return false, nil
 	}
-	proc.state, p.command = listening, proc.command
+	proc.state = listening
 	close(proc.started)
 	p.inst.notify()
-	return true
+	return true, nil
 }
 
 func (p *port) notListeningError() error {
@@ -243,21 +269,37 @@ func dialPause(began time.Time) time.Duration {
 	return min(max(time.Since(began)/10, minDialPause), maxDialPause)
 }
 
-// recordEnd publishes the end of a process, and sets the time of the next restart. uptime is how long the process has listened.
-func (proc *process) recordEnd(ctx context.Context, err error, uptime time.Duration) {
+// recordEnd publishes the end of a process, and sets the time of the next restart. running is nil if the process couldn't be
+// started. lasted is how long the process has listened, or how long its start has taken if it never has.
+func (proc *process) recordEnd(ctx context.Context, reason error, running *supervisor.Process, lasted time.Duration) {
 	p, limits := proc.port, proc.port.inst.host.timing
+	var output string
+	if running != nil {
+		output = running.Output(ctx)
+	}
+	err, hasListened := withOutput(reason, output), proc.state == listening // only this goroutine changes the state
 	p.inst.mu.Lock()
 	defer p.inst.mu.Unlock()
-	if ctx.Err() == nil && (proc.state == listening || proc.isRestart) { // otherwise, a caller has caused the end or gets the error
+	p.keepOutput(output, reason)
+	if p.running == running {
+		p.running = nil
+	}
+	switch {
+	case ctx.Err() != nil, proc.isAwaited && !hasListened: // a caller has caused the end, or gets the error
+	case proc.isAwaited && proc.command.InLoad:
+		p.requireReload(err)
+	default:
 		go p.warn("the process of a port has ended; the next request starts it again", err) // the log can block
 	}
-	if proc.state == starting {
+	if !hasListened {
 		proc.startErr = err
 		close(proc.started)
 	}
 	proc.state = ended
 	if p.process == proc {
-		if uptime >= limits.maxPause {
+		if !hasListened {
+			p.nextPause = min(p.nextPause, max(limits.shortPause, (failedStartShare-1)*lasted))
+		} else if lasted >= limits.maxPause {
 			p.nextPause = 0
 		}
 		p.failure, p.restartAt = err, time.Now().Add(p.nextPause)

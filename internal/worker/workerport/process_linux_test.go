@@ -20,7 +20,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/internal/worker/workerport/supervisor"
 )
 
 // lastWords is the last output of each server.
@@ -145,18 +144,16 @@ func TestInvalidCommandLeavesTheProcess(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	first := f.start()
-	f.touch("text")
 	for want, command := range map[string]Command{
-		"arguments":    {},
-		`[""]`:         {Args: []string{""}},
-		`"a\x00b"`:     {Args: []string{"sh", "a\x00b"}},
-		`"A=B"`:        {Args: []string{"sh"}, Env: map[string]string{"A=B": ""}},
-		"SECRET":       {Args: []string{"sh"}, Env: map[string]string{"SECRET": "\x00"}},
-		`"/missing"`:   {Args: []string{"sh"}, Dir: "/missing"},
-		`"npx vite"`:   {Args: []string{"npx vite"}},
-		`"/elsewhere"`: {Args: []string{"sh"}, Env: map[string]string{"PATH": "/elsewhere"}},
-		"./text":       {Args: []string{"./text"}, Dir: f.dir},
+		"arguments": {},
+		`[""]`:      {Args: []string{""}},
+		`"a\x00b"`:  {Args: []string{"sh", "a\x00b"}},
+		`"A=B"`:     {Args: []string{"sh"}, Env: map[string]string{"A=B": ""}},
+		"SECRET":    {Args: []string{"sh"}, Env: map[string]string{"SECRET": "\x00"}},
+		`"/a\x00"`:  {Args: []string{"sh"}, Dir: "/a\x00"},
 	} {
+		wantError(t, f.Start(t.Context(), "web", command), want, `"web"`)
+		command.NoWait = true
 		wantError(t, f.Start(t.Context(), "web", command), want, `"web"`)
 	}
 	wantError(t, f.Start(t.Context(), "other", f.server()), `"other"`)
@@ -165,19 +162,184 @@ func TestInvalidCommandLeavesTheProcess(t *testing.T) {
 	}
 }
 
+func TestMissingProgramIsAFailureOfThePort(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.touch("text")
+	for want, command := range map[string]Command{
+		`"/missing"`:   {Args: []string{"sh"}, Dir: "/missing"},
+		`"npx vite"`:   {Args: []string{"npx vite"}},
+		`"/elsewhere"`: {Args: []string{"sh"}, Env: map[string]string{"PATH": "/elsewhere"}},
+		"./text":       {Args: []string{"./text"}, Dir: f.dir},
+	} {
+		wantError(t, f.Start(t.Context(), "web", command), want, `"web"`)
+		command.NoWait = true
+		must(t, f.Start(t.Context(), "web", command))
+		wantText(t, f.refusal("web", limpetv1.PortAnswer_FAILED).GetError(), want)
+		lines := strings.Split(strings.TrimSpace(f.output()), "\n")
+		wantText(t, lines[len(lines)-1], "limpet: ", want)
+	}
+	must(t, f.Start(t.Context(), "web", Command{Args: []string{"./installed-later", "server"}, Dir: f.dir, NoWait: true}))
+	f.refusal("web", limpetv1.PortAnswer_FAILED)
+	must(t, os.Symlink(testProgram(), filepath.Join(f.dir, "installed-later")))
+	f.greet()
+}
+
+func TestStartWithoutWaitLetsRequestsWait(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	command := f.server("gate")
+	command.NoWait = true
+	must(t, f.Start(ctx, "web", command))
+	cancel()
+	connected := inBackground(func() net.Conn { _, c := f.request("web"); return c })
+	pid := f.awaitGate()
+	f.touch("open")
+	if got := readGreeting(t, <-connected).PID; got != pid {
+		t.Errorf("got process %d, want %d", got, pid)
+	}
+}
+
+func TestRequestRepeatsAFailedStart(t *testing.T) {
+	t.Parallel()
+	for name, options := range map[string]Command{"awaited": {}, "in load": {InLoad: true}, "without waiting": {NoWait: true}} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.touch("broken")
+			options.Args, options.Dir = f.server("fragile").Args, f.dir
+			if err := f.Start(t.Context(), "web", options); (err == nil) != options.NoWait {
+				t.Fatalf("got error %v", err)
+			}
+			wantText(t, f.refusal("web", limpetv1.PortAnswer_FAILED).GetError(), "status 3", lastWords)
+			must(t, os.Remove(filepath.Join(f.dir, "broken")))
+			f.crash()
+			f.greet() // the load hasn't seen this process, so it restarts like any other
+		})
+	}
+}
+
+func TestRepairNeedsNoLongPause(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	limits := &f.host.timing
+	limits.firstPause, limits.shortPause, limits.maxPause = time.Hour, 0, time.Hour
+	f.start("fragile")
+	f.crash()
+	f.crash()
+	wantText(t, f.refusal("web", limpetv1.PortAnswer_FAILED).GetError(), "next start is in 1h")
+	f.touch("broken")
+	f.CallEnded()
+	began := time.Now()
+	wantText(t, f.refusal("web", limpetv1.PortAnswer_FAILED).GetError(), "status 3")
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if got := time.Until(f.port("web").restartAt); got > failedStartShare*time.Since(began) {
+		t.Errorf("got a pause of %v after a start that has failed within %v", got, time.Since(began))
+	}
+}
+
+// newLoadingFixture returns an instance that isn't ready yet, and a channel for its request for a reload.
+func newLoadingFixture(t *testing.T, ports ...PortSpec) (*fixture, chan struct{}) {
+	t.Helper()
+	f, reload := newFixture(t), make(chan struct{})
+	inst, err := f.host.Open(Spec{Space: "class", Key: "key", Fence: 5, Ports: ports, OnNeedsReload: func() { close(reload) }})
+	must(t, err)
+	f.Close()
+	f.Instance = inst
+	return f, reload
+}
+
+func (f *fixture) startInLoad() {
+	f.t.Helper()
+	command := f.server("gate")
+	command.InLoad = true
+	f.touch("open")
+	must(f.t, f.Start(f.t.Context(), "web", command))
+}
+
+func TestEndOfAServerThatLoadAwaitedNeedsAReload(t *testing.T) {
+	t.Parallel()
+	f, reload := newLoadingFixture(t, PortSpec{Name: "web"}, PortSpec{Name: "other"})
+	f.listen("other")
+	f.startInLoad()
+	f.Ready()
+	_, c := f.greet()
+	_, err := c.Write([]byte("!"))
+	must(t, err)
+	<-reload
+	f.Ready()
+	f.refusal("web", limpetv1.PortAnswer_NO_INSTANCE)
+	f.refusal("other", limpetv1.PortAnswer_NO_INSTANCE)
+	if got := f.refusal("", limpetv1.PortAnswer_NO_INSTANCE).GetPorts()[1]; got.GetRestarts() != 0 || !f.NeedsReload() {
+		t.Errorf("got %v, want no restart", got)
+	}
+	testkit.WaitFor(t, "a warning with the last output", func() bool { return strings.Contains(f.log.String(), lastWords) })
+}
+
+func TestServerEndsBeforeItsLoad(t *testing.T) {
+	t.Parallel()
+	for _, startsAgain := range []bool{false, true} {
+		f, reload := newLoadingFixture(t, PortSpec{Name: "web"})
+		f.startInLoad()
+		must(t, syscall.Kill(f.awaitGate(), syscall.SIGKILL))
+		testkit.WaitFor(t, "the end of the server", f.NeedsReload)
+		if startsAgain {
+			f.startInLoad()
+			f.Ready()
+			f.greet()
+			select {
+			case <-reload:
+				t.Error("a load that has started its server again must be repeated")
+			default:
+			}
+		} else {
+			f.Ready()
+			f.refusal("web", limpetv1.PortAnswer_NO_INSTANCE)
+			<-reload
+		}
+	}
+}
+
+func TestLaterStartIsAnOrdinaryOne(t *testing.T) {
+	t.Parallel()
+	f, _ := newLoadingFixture(t, PortSpec{Name: "web"})
+	f.startInLoad()
+	f.Ready()
+	f.start()
+	f.crash()
+	f.greet()
+}
+
+func TestRestoredServerThatLoadAwaitedNeedsAReload(t *testing.T) {
+	t.Parallel()
+	f, reload := newLoadingFixture(t, PortSpec{Name: "web", Started: &Command{Args: []string{"true"}, InLoad: true}})
+	f.Ready()
+	<-reload
+	f.refusal("web", limpetv1.PortAnswer_NO_INSTANCE)
+}
+
+func TestStandardInputStaysOpen(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	hello := f.start("input")
+	input, err := syscall.Open(fmt.Sprintf("/proc/%d/fd/0", hello.PID), syscall.O_RDONLY|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
+	must(t, err)
+	defer func() { _ = syscall.Close(input) }()
+	if n, err := syscall.Read(input, make([]byte, 1)); !errors.Is(err, syscall.EAGAIN) {
+		t.Errorf("a read of the input: got %d bytes and error %v, want %v", n, err, syscall.EAGAIN)
+	}
+}
+
 func TestProcessEndsBeforeItListens(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.host.timing.listenPatience = 0
 	f.start()
 	f.touch("broken")
 	err := f.Start(t.Context(), "web", f.server("flood", "fragile"))
 	wantError(t, err, "status 3", "flood", lastWords)
-	if len(err.Error()) > supervisor.MaxOutputBytes+1000 {
+	if len(err.Error()) > errorOutputBytes+1000 {
 		t.Errorf("got an error of %d bytes", len(err.Error()))
-	}
-	if got := f.refusal("web", limpetv1.PortAnswer_FAILED); !strings.Contains(got.GetError(), lastWords) || got.GetPorts()[0].GetRestarts() != 0 {
-		t.Errorf("got %v, want the last output and no restart", got)
 	}
 	syscall.ForkLock.RLock() // a file can't be run while the child of another test has it open for writing
 	err = os.WriteFile(filepath.Join(f.dir, "no-format"), []byte{0}, 0o700)
@@ -323,14 +485,14 @@ func TestPauseGrowsWhileTheProcessKeepsEnding(t *testing.T) {
 	f := newFixture(t)
 	limits := &f.host.timing
 	limits.firstPause, limits.shortPause, limits.maxPause = time.Hour, 0, 5*time.Hour
-	f.start("fragile")
-	f.touch("broken")
+	f.start()
 	f.crash()
 	p := f.port("web")
 	for i, wantPause := range []time.Duration{time.Hour, 2 * time.Hour, 4 * time.Hour, 5 * time.Hour, 5 * time.Hour} {
-		for range 3 { // only the first request starts the process
+		f.crash()
+		for range 3 { // no request starts the process during the pause
 			got := f.refusal("web", limpetv1.PortAnswer_FAILED)
-			if int(got.GetPorts()[0].GetRestarts()) != i+1 || !strings.Contains(got.GetError(), "status 3") || !strings.Contains(got.GetError(), lastWords) {
+			if int(got.GetPorts()[0].GetRestarts()) != i+1 || !strings.Contains(got.GetError(), "status 7") || !strings.Contains(got.GetError(), lastWords) {
 				t.Fatalf("got %v, want %d restarts and the last output", got, i+1)
 			}
 		}
@@ -341,7 +503,6 @@ func TestPauseGrowsWhileTheProcessKeepsEnding(t *testing.T) {
 		p.restartAt = time.Time{}
 		f.mu.Unlock()
 	}
-	must(t, os.Remove(filepath.Join(f.dir, "broken")))
 	f.start()
 	f.crash()
 	f.greet() // a start has reset the pause
@@ -437,6 +598,9 @@ func TestContextEndsOnlyAProcessThatDoesNotListen(t *testing.T) {
 		t.Errorf("got error %v, want %v", err, context.Canceled)
 	}
 	awaitEnd(t, pid)
+	f.touch("open")
+	f.greet() // a request repeats the cancelled start
+	must(t, os.Remove(filepath.Join(f.dir, "open")))
 
 	ctx, cancel = context.WithCancel(t.Context())
 	wait = f.BeginStart(ctx, "web", f.server())

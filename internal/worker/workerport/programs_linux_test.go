@@ -19,6 +19,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -56,6 +58,11 @@ type greeting struct {
 //	flood      write 64 MiB before listening
 //	gate       create the file "waiting", and listen only when the file "open" exists
 //	fragile    exit before listening if the file "broken" exists
+//	input      exit at the end of standard input
+//	chatty     write to standard output without end
+//	reuse      set SO_REUSEPORT
+//	at=HOST    listen at this address, instead of 127.0.0.1
+//	reloading  like nodemon, stay without a listener after the byte "!", until the file "open" exists
 func runServer(options []string) {
 	hello := greeting{PID: os.Getpid(), Supervisor: os.Getppid(), Args: os.Args[1:], Env: os.Environ()}
 	hello.Dir, _ = os.Getwd()
@@ -91,12 +98,54 @@ func runServer(options []string) {
 			time.Sleep(5 * time.Millisecond)
 		}
 	}
-	listener, err := net.Listen("tcp4", "127.0.0.1:"+os.Getenv("PORT"))
-	check(err)
-	serve(listener, hello)
+	if slices.Contains(options, "input") {
+		go func() {
+			_, _ = io.Copy(io.Discard, os.Stdin)
+			os.Exit(0)
+		}()
+	}
+	if slices.Contains(options, "chatty") {
+		go func() {
+			for line := 0; ; line++ {
+				fmt.Printf("line %d %s\n", line, strings.Repeat("é", 500))
+			}
+		}()
+	}
+	host := "127.0.0.1"
+	for _, option := range options {
+		if other, ok := strings.CutPrefix(option, "at="); ok {
+			host = other
+		}
+	}
+	for {
+		listener, err := listenAt("tcp", net.JoinHostPort(host, os.Getenv("PORT")), slices.Contains(options, "reuse"))
+		check(err)
+		serve(listener, hello, func() {
+			if !slices.Contains(options, "reloading") {
+				os.Exit(7)
+			}
+			fmt.Println("app crashed")
+			_ = listener.Close()
+		})
+		for !exists("open") {
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
 }
 
-func serve(listener net.Listener, hello greeting) {
+func listenAt(network, address string, reusesPort bool) (net.Listener, error) {
+	var config net.ListenConfig
+	if reusesPort {
+		config.Control = func(_, _ string, socket syscall.RawConn) error {
+			return socket.Control(func(descriptor uintptr) {
+				check(unix.SetsockoptInt(int(descriptor), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
+			})
+		}
+	}
+	return config.Listen(context.Background(), network, address)
+}
+
+func serve(listener net.Listener, hello greeting, crash func()) {
 	for {
 		c, err := listener.Accept()
 		if err != nil {
@@ -110,7 +159,8 @@ func serve(listener net.Listener, hello greeting) {
 					return
 				}
 				if b[0] == '!' {
-					os.Exit(7)
+					crash()
+					return
 				}
 			}
 		}()

@@ -5,6 +5,7 @@ package supervisor
 // This file is the caller's side of a supervisor.
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -26,6 +27,8 @@ const (
 	// orphanPatience limits the wait for the group of a killed supervisor, whose zombies may never be removed.
 	orphanPatience = 2 * time.Second
 	orphanPause    = 5 * time.Millisecond
+	// answerPatience limits the wait for the output from a supervisor that is suspended.
+	answerPatience = 2 * time.Second
 )
 
 // order is a line for the supervisor. It has bytes, because JSON would change a path that isn't valid UTF-8. Zero bytes
@@ -36,13 +39,17 @@ type order struct {
 	Dir   []byte        `json:"dir,omitempty"`
 	Env   []byte        `json:"env,omitempty"`
 	Grace time.Duration `json:"grace,omitempty"`
+
+	WantsOutput bool `json:"wants_output,omitempty"`
 }
 
 // report is a line from the supervisor.
 type report struct {
-	End
-
-	PID int `json:"pid,omitempty"`
+	PID    int    `json:"pid,omitempty"`
+	Status string `json:"status,omitempty"`
+	// Output is the end of the output since the previous report. IsAnswer is true if an order has asked for it.
+	Output   []byte `json:"new_output,omitempty"`
+	IsAnswer bool   `json:"is_answer,omitempty"`
 }
 
 // Start starts the supervisor of a command. If the command itself can't be started, the process ends with a status that says why.
@@ -74,14 +81,36 @@ func Start(c Command) (*Process, error) {
 		return nil, fmt.Errorf("start the supervisor of the process: %w", err)
 	}
 	_ = theirOrders.Close() // before the write, which would otherwise block if the supervisor dies
-	p := &Process{supervisor: cmd.Process, orders: orders, ended: make(chan struct{}), gone: make(chan struct{})}
+	p := &Process{supervisor: cmd.Process, orders: orders, ended: make(chan struct{}), gone: make(chan struct{}), question: make(chan chan struct{}, 1)}
 	go p.watch(cmd, reports)
-	p.send(order{[]byte(c.Path), []byte(strings.Join(c.Args, "\x00")), []byte(c.Dir), []byte(strings.Join(c.Env, "\x00")), c.Grace})
+	p.send(order{Path: []byte(c.Path), Args: []byte(strings.Join(c.Args, "\x00")), Dir: []byte(c.Dir), Env: []byte(strings.Join(c.Env, "\x00")), Grace: c.Grace})
 	return p, nil
 }
 
 // send ignores errors, because watch reports the end of the supervisor.
 func (p *Process) send(o order) { _ = json.NewEncoder(p.orders).Encode(o) }
+
+// Output returns the last lines that the processes have written to standard output and standard error, up to [MaxOutputBytes].
+// If ctx ends or the supervisor doesn't answer, the latest lines can be missing.
+func (p *Process) Output(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, answerPatience)
+	defer cancel()
+	answered := make(chan struct{})
+	select {
+	case p.question <- answered:
+		p.send(order{WantsOutput: true})
+	case <-p.ended:
+	case <-ctx.Done():
+	}
+	select {
+	case <-answered:
+	case <-p.ended:
+	case <-ctx.Done():
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return LastLines(string(p.output.bytes()), MaxOutputBytes)
+}
 
 // Stop sends SIGTERM to all processes, and SIGKILL after the grace. It doesn't wait.
 func (p *Process) Stop() {
@@ -107,8 +136,14 @@ func (p *Process) watch(cmd *exec.Cmd, reports *os.File) {
 		if r.PID != 0 {
 			group = r.PID
 		}
-		if r.Status != "" && p.end.Status == "" {
-			p.end = r.End
+		p.mu.Lock()
+		p.output.write(r.Output)
+		p.mu.Unlock()
+		if r.IsAnswer {
+			close(<-p.question)
+		}
+		if r.Status != "" && p.status == "" {
+			p.status = r.Status
 			close(p.ended)
 		}
 	}
@@ -116,8 +151,8 @@ func (p *Process) watch(cmd *exec.Cmd, reports *os.File) {
 	_ = cmd.Wait()
 	// The state is nil if the program collects all its children itself.
 	hasFailed := cmd.ProcessState != nil && !cmd.ProcessState.Success()
-	if p.end.Status == "" {
-		hasFailed, p.end.Status = true, fmt.Sprintf("has lost its supervisor (%v)", cmd.ProcessState)
+	if p.status == "" {
+		hasFailed, p.status = true, fmt.Sprintf("has lost its supervisor (%v)", cmd.ProcessState)
 		close(p.ended)
 	}
 	if hasFailed && group > 1 {

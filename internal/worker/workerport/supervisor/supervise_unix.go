@@ -24,7 +24,8 @@ const (
 	maxEndPause   = 100 * time.Millisecond
 	// outputPatience limits the wait for the end of the output, which a process outside the supervisor's reach can keep open.
 	outputPatience = time.Second
-	readBytes      = 32 << 10
+	// readBytes is the capacity of a pipe, so that one read gets all that was written before.
+	readBytes = 64 << 10
 )
 
 func init() { //nolint:gochecknoinits // a supervisor must not run the program's main function
@@ -54,15 +55,21 @@ func supervise(orders *json.Decoder, reports *json.Encoder) {
 	}
 	processes, output, err := startFamily(command)
 	if err != nil {
-		_ = reports.Encode(report{End: End{Status: "can't be started: " + err.Error()}})
+		_ = reports.Encode(report{Status: "can't be started: " + err.Error()})
 		return
 	}
+	defer processes.input.Close() //nolint:errcheck // nothing is written; this also keeps the garbage collector from closing it
 	_ = reports.Encode(report{PID: processes.main})
-	mustStop, mustKill := make(chan struct{}), make(chan struct{})
+	mustStop, mustKill, wantsOutput := make(chan struct{}), make(chan struct{}), make(chan struct{}, 1)
 	go func() {
 		defer close(mustKill)
-		for stop := sync.OnceFunc(func() { close(mustStop) }); orders.Decode(new(order)) == nil; {
-			stop()
+		stop := sync.OnceFunc(func() { close(mustStop) })
+		for next := (order{}); orders.Decode(&next) == nil; next = (order{}) {
+			if next.WantsOutput {
+				wantsOutput <- struct{}{} // never blocks, because the caller has only one question at a time
+			} else {
+				stop()
+			}
 		}
 	}()
 
@@ -70,12 +77,14 @@ func supervise(orders *json.Decoder, reports *json.Encoder) {
 		select {
 		case <-childEnded:
 			processes.collect()
+		case <-wantsOutput:
+			_ = reports.Encode(report{Output: output.take(), IsAnswer: true})
 		case <-mustKill:
 			processes.kill(childEnded)
 		case <-mustStop:
 			processes.signal(syscall.SIGTERM)
 			processes.signal(syscall.SIGCONT)
-			_ = reports.Encode(report{End: End{"was stopped", output.text()}})
+			_ = reports.Encode(report{Status: "was stopped", Output: output.take()})
 			// The grace doesn't end with the main process, which can be a shell that dies before its server has cleaned up.
 			processes.wait(childEnded, time.After(command.Grace), mustKill)
 			processes.kill(childEnded)
@@ -87,7 +96,7 @@ func supervise(orders *json.Decoder, reports *json.Encoder) {
 	case <-output.ended:
 	case <-time.After(outputPatience):
 	}
-	_ = reports.Encode(report{End: End{processes.status, output.text()}})
+	_ = reports.Encode(report{Status: processes.status, Output: output.take()})
 }
 
 // family is the main process with its process group, and on Linux with all its descendants.
@@ -98,11 +107,13 @@ type family struct {
 	status string
 	// isGroupGone is true once the group was empty. Another group can then get its ID.
 	isGroupGone bool
+	// input is the other end of standard input. It stays open and silent, because some servers stop at the end of their input.
+	input *os.File
 }
 
-func startFamily(command order) (*family, *tail, error) {
+func startFamily(command order) (*family, *outputReader, error) {
 	attributes := becomeSupervisor()
-	input, err := os.Open(os.DevNull)
+	input, inputWriter, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -112,6 +123,10 @@ func startFamily(command order) (*family, *tail, error) {
 		return nil, nil, err
 	}
 	defer writer.Close() //nolint:errcheck // the process has a copy
+	pipe, err := reader.SyscallConn()
+	if err != nil {
+		return nil, nil, err
+	}
 	pid, err := syscall.ForkExec(string(command.Path), strings.Split(string(command.Args), "\x00"), &syscall.ProcAttr{
 		Dir: string(command.Dir), Env: strings.Split(string(command.Env), "\x00"),
 		Files: []uintptr{input.Fd(), writer.Fd(), writer.Fd()}, Sys: attributes,
@@ -119,9 +134,9 @@ func startFamily(command order) (*family, *tail, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("%s: %w", command.Path, err)
 	}
-	output := &tail{ended: make(chan struct{})}
-	go output.read(reader)
-	return &family{main: pid}, output, nil
+	output := &outputReader{pipe: pipe, buffer: make([]byte, readBytes), ended: make(chan struct{})}
+	go output.readAll()
+	return &family{main: pid, input: inputWriter}, output, nil
 }
 
 // collect removes the children that have ended, and reports whether any process is left.
@@ -176,31 +191,42 @@ func (f *family) kill(childEnded <-chan os.Signal) {
 	}
 }
 
-// tail keeps the end of the output. The supervisor reads it, so that a slow or suspended caller never blocks the command.
-type tail struct {
-	mu    sync.Mutex
-	bytes []byte
+// outputReader keeps the end of the output. The supervisor reads it, so that a slow or suspended caller never blocks the command.
+type outputReader struct {
+	pipe  syscall.RawConn // doesn't block
 	ended chan struct{}
+
+	mu     sync.Mutex
+	buffer []byte
+	unsent tail
 }
 
-func (t *tail) read(from *os.File) {
-	defer close(t.ended)
-	for buffer := make([]byte, readBytes); ; {
-		n, err := from.Read(buffer)
-		if err != nil {
-			return
-		}
-		t.mu.Lock()
-		t.bytes = append(t.bytes, buffer[max(0, n-MaxOutputBytes):n]...)
-		if excess := len(t.bytes) - MaxOutputBytes; excess > 0 {
-			t.bytes = t.bytes[:copy(t.bytes, t.bytes[excess:])]
-		}
-		t.mu.Unlock()
+func (r *outputReader) readAll() {
+	defer close(r.ended)
+	for isOpen := true; isOpen; {
+		failure := r.pipe.Read(func(descriptor uintptr) bool {
+			n, err := r.readOnce(descriptor)
+			isOpen = n != 0
+			return !errors.Is(err, syscall.EAGAIN)
+		})
+		isOpen = isOpen && failure == nil
 	}
 }
 
-func (t *tail) text() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return strings.TrimSpace(strings.ToValidUTF8(string(t.bytes), "?"))
+func (r *outputReader) readOnce(descriptor uintptr) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n, err := syscall.Read(int(descriptor), r.buffer)
+	r.unsent.write(r.buffer[:max(n, 0)])
+	return n, err
+}
+
+// take returns the end of the output since its previous call, including the bytes that are still in the pipe.
+func (r *outputReader) take() []byte {
+	_ = r.pipe.Control(func(descriptor uintptr) { _, _ = r.readOnce(descriptor) })
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	bytes := r.unsent.bytes()
+	r.unsent = nil
+	return bytes
 }

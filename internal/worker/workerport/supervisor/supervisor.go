@@ -9,8 +9,10 @@
 //
 //	caller:     an order with the command
 //	supervisor: a report with the process ID
+//	caller:     any number of orders that ask for output
+//	supervisor: for each, a report with the output since the previous report
 //	caller:     an empty order, which asks for SIGTERM, and for SIGKILL after the grace. The end of the pipe asks for SIGKILL.
-//	supervisor: a report with the status and the last output, when the main process has ended or a stop has begun
+//	supervisor: a report with the status and the remaining output, when the main process has ended or a stop has begun
 //
 // The supervisor exits when all processes have ended. On Linux, it is the same build as its caller. Elsewhere, an upgrade can
 // have replaced the program's file, so later releases must understand these lines.
@@ -18,11 +20,9 @@ package supervisor
 
 import (
 	"os"
+	"sync"
 	"time"
 )
-
-// MaxOutputBytes is how much of the end of a command's output a supervisor keeps.
-const MaxOutputBytes = 4 << 10
 
 // Command describes a process. No text may contain a zero byte.
 type Command struct {
@@ -38,27 +38,28 @@ type Command struct {
 	Held []*os.File
 }
 
-// End describes how a command has ended.
-type End struct {
-	// Status completes a sentence about the process, such as "has exited with status 1".
-	Status string `json:"status,omitempty"`
-	// Output is the end of standard output and standard error.
-	Output string `json:"output,omitempty"`
-}
+// Socket identifies an open socket on Linux. User is the ID of the user who has created it.
+type Socket struct{ Inode, User uint32 }
 
 // Process is a running command with its supervisor. Its methods are safe for use by multiple goroutines.
 type Process struct {
 	supervisor  *os.Process
 	orders      *os.File
-	end         End
+	status      string
 	ended, gone chan struct{}
+	// question holds a channel while an order for output is unanswered. The answer closes that channel.
+	question chan chan struct{}
+
+	mu     sync.Mutex
+	output tail
 }
 
 // Ended returns a channel that is closed when the main process has ended, or the supervisor has begun to stop it.
 func (p *Process) Ended() <-chan struct{} { return p.ended }
 
-// End is valid after the channel of [Process.Ended] is closed.
-func (p *Process) End() End { return p.end }
+// Status completes a sentence about the process, such as "has exited with status 1". It is valid after the channel of
+// [Process.Ended] is closed.
+func (p *Process) Status() string { return p.status }
 
 // Gone returns a channel that is closed when all processes of the command have ended.
 func (p *Process) Gone() <-chan struct{} { return p.gone }

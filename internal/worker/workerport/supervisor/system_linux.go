@@ -2,8 +2,12 @@ package supervisor
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
@@ -23,12 +27,23 @@ func becomeSupervisor() *syscall.SysProcAttr {
 
 // descendantsOutside returns the descendants of this process that aren't in the given process group.
 func descendantsOutside(group int) (pids []int) {
-	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
-		return nil // this /proc belongs to another namespace, so its IDs name other processes here
+	all, _ := descendants(os.Getpid()) // without them, the group still ends
+	for _, d := range all {
+		if d.group != group {
+			pids = append(pids, d.pid)
+		}
 	}
-	type process struct{ pid, group int }
-	children := map[int][]process{}
-	entries, _ := os.ReadDir("/proc")
+	return pids
+}
+
+type descendant struct{ pid, group int }
+
+func descendants(ancestor int) (found []descendant, _ error) {
+	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
+		return nil, fmt.Errorf("%w: /proc is missing, or belongs to another namespace", errors.ErrUnsupported)
+	}
+	children := map[int][]descendant{}
+	entries, err := os.ReadDir("/proc")
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
@@ -38,18 +53,58 @@ func descendantsOutside(group int) (pids []int) {
 		// After the name in parentheses follow the state, the parent and the group.
 		if fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(fields) > 2 {
 			parent, _ := strconv.Atoi(string(fields[1]))
-			itsGroup, _ := strconv.Atoi(string(fields[2]))
-			children[parent] = append(children[parent], process{pid, itsGroup})
+			group, _ := strconv.Atoi(string(fields[2]))
+			children[parent] = append(children[parent], descendant{pid, group})
 		}
 	}
-	for queue := []int{os.Getpid()}; len(queue) > 0; queue = queue[1:] {
+	for queue := []int{ancestor}; len(queue) > 0; queue = queue[1:] {
 		for _, child := range children[queue[0]] {
-			queue = append(queue, child.pid)
-			if child.group != group {
-				pids = append(pids, child.pid)
-			}
+			queue, found = append(queue, child.pid), append(found, child)
 		}
 		delete(children, queue[0])
 	}
-	return pids
+	return found, err
+}
+
+// ForeignSockets returns the sockets that no process of the command has open. The kernel hides the descriptors of a process that
+// runs as another user or with more capabilities, so all sockets of such a process's user count as the command's.
+func (p *Process) ForeignSockets(sockets []Socket) ([]Socket, error) {
+	family, err := descendants(p.supervisor.Pid)
+	foreign := slices.Clone(sockets)
+	for _, d := range family {
+		dir := "/proc/" + strconv.Itoa(d.pid)
+		files, err := openFiles(dir)
+		isHidden := errors.Is(err, os.ErrPermission)
+		foreign = slices.DeleteFunc(foreign, func(s Socket) bool {
+			return files[fmt.Sprintf("socket:[%d]", s.Inode)] || isHidden && runsAs(dir, s.User)
+		})
+		if len(foreign) == 0 {
+			break
+		}
+	}
+	return foreign, err
+}
+
+// openFiles returns the targets of the descriptors of the process whose directory in /proc is dir.
+func openFiles(dir string) (map[string]bool, error) {
+	entries, err := os.ReadDir(dir + "/fd")
+	files := map[string]bool{}
+	for _, entry := range entries {
+		target, err := os.Readlink(dir + "/fd/" + entry.Name())
+		if errors.Is(err, os.ErrPermission) {
+			return nil, err
+		}
+		files[target] = true
+	}
+	return files, err
+}
+
+// runsAs reports whether the process in dir has the effective user ID. It is false for a process that is exiting: the kernel hides
+// its descriptors too, and its number is just becoming free for other servers.
+func runsAs(dir string, user uint32) bool {
+	status, _ := os.ReadFile(dir + "/status")
+	_, ids, _ := strings.Cut(string(status), "\nUid:")
+	var actual, effective uint32
+	_, err := fmt.Sscan(ids, &actual, &effective)
+	return err == nil && effective == user && strings.Contains(ids, "\nVmSize:")
 }

@@ -3,6 +3,7 @@
 package supervisor
 
 import (
+	"errors"
 	"os"
 	"syscall"
 )
@@ -14,3 +15,6 @@ func becomeSupervisor() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpg
 
 // descendantsOutside finds nothing, so a process that leaves its group escapes.
 func descendantsOutside(int) []int { return nil }
+
+// ForeignSockets is supported only on Linux.
+func (*Process) ForeignSockets([]Socket) ([]Socket, error) { return nil, errors.ErrUnsupported }
