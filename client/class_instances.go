@@ -14,7 +14,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
-	"github.com/limpet-dev/limpet/internal/worker/workerport"
 )
 
 const (
@@ -38,7 +37,8 @@ const (
 //
 //  1. Cancel the key's attempts with a lower fence, and take the key's lock.
 //  2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
-//  3. Save earlier changes that this method could lose, or follow the stored version (class_commit.go).
+//  3. Save earlier changes that this method could lose, or follow the stored version (class_commit.go). Save and close an
+//     instance that has lost its server (class_port.go).
 //  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go), a
 //     resource (class_resource.go), a folder (class_folder.go), and ports (class_port.go).
 //  5. Run the method. Then a stored class commits or rolls back, and a method with [WithSave] saves.
@@ -105,7 +105,7 @@ type instanceEntry struct {
 	resource   Resource
 	heldAmount int64 // in thousandths
 	// ports is set while the instance of a class with ports exists. Only the holder of the lock changes it.
-	ports atomic.Pointer[workerport.Instance]
+	ports atomic.Pointer[openedPorts]
 	// hasWarnedSize is true if the instance has logged that its state is almost full. The lock protects it.
 	hasWarnedSize bool
 	// calls counts the calls of a stored class's instance, without shared calls. The lock protects it.
@@ -168,16 +168,17 @@ func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
 }
 
 // call executes one attempt of a call, and returns the result. It loads an instance if necessary.
-func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (callOutput, error)) (out callOutput, _ error) {
+func (s *instanceSet) call(ctx Context, m *methodSettings, method func(Context, Stateful) (callOutput, error)) (out callOutput, _ error) {
 	key, err := s.assignedKeyOf(ctx)
 	if err != nil {
 		return out, err
 	}
 	defer s.beginAttempt(parentOf(ctx), key.Key, key.Fence)()
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
-		if err := s.prepareInstance(task, e, &key, save); err != nil {
+		if err := s.prepareInstance(task, e, &key, m); err != nil {
 			return err
 		}
+		defer e.endRestartPauses()
 		switch {
 		case e.state != nil:
 			out, err = s.callAndCommit(task, e, key.cursor, method)
@@ -185,7 +186,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 				s.close(e) // if the commit doesn't count and the key stays, the next instance gets a higher fence
 				out.commit.HasDroppedInstance = true
 			}
-		case save:
+		case m.save:
 			out, err = s.callAndSave(task, e, method)
 		default:
 			out, err = s.callWithoutSave(task, e, method)
@@ -197,7 +198,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 
 // prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls and requests to this instance.
 // It updates key if it reads the state from a node.
-func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, withSave bool) (err error) {
+func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, m *methodSettings) (err error) {
 	fence := s.renewals.find(key.Key, key.Fence).current
 	if e.instance != nil && e.fence > fence {
 		return s.outdatedError(e, e.fence, *key)
@@ -206,10 +207,13 @@ func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *
 	if e.fence != fence {
 		s.drop(e, reasonHigherFence)
 	}
-	if e.instance != nil {
-		if err := s.saveEarlierChanges(task, e, withSave); err != nil {
-			return err
-		}
+	if e.hasLostServer() {
+		err = s.closeAfterLostServer(task, e, m)
+	} else if e.instance != nil {
+		err = s.saveEarlierChanges(task, e, m.save)
+	}
+	if err != nil {
+		return err
 	}
 	var state *keystate.State
 	if s.class.stateType != nil {

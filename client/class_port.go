@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -40,14 +41,25 @@ import (
 //
 // The port's name is the field's name with its leading capitals in lower case, so Web is "web" and API is "api". The tag port sets
 // another name, of 1 to 32 ASCII letters, digits and underscores. The tag grace is the time that open requests get when the key
-// leaves its worker, from 0s to 1h, and 30s by default.
+// leaves its worker, from 0s to 1h, and 30s by default. With the tag address:"public", a page's server sees the browser's address in the
+// headers of its requests, instead of 127.0.0.1. It needs that if it writes absolute URLs into its pages.
 //
 // Programs send requests to /api/v1/port/CLASS/KEY/PORT/PATH at any node, and browsers open the result of [Client.CreateURL]. The
 // first request loads the key. Requests run beside the key's calls and beside each other, and commit nothing.
 type Port struct {
-	opened *workerport.Instance
+	opened *openedPorts
 	name   string
 }
+
+// openedPorts has the ports of one instance.
+type openedPorts struct {
+	*workerport.Instance
+
+	isLoaded atomic.Bool
+}
+
+// loadTimeout is the timeout of the method with which nodes load a key.
+const loadTimeout = 10 * time.Minute
 
 // Command describes the process of a [Port].
 type Command struct {
@@ -59,6 +71,9 @@ type Command struct {
 	// Env contains environment variables. Beside them, the process gets only the worker's PATH, HOME and LANG, and PORT, which
 	// is always the port's number.
 	Env map[string]string
+	// NoWait makes [Port.Start] return at once. Requests then wait for the server, or get its error, also for a missing program or
+	// directory. Use it wherever an edit can break the server, so that the key still loads, and a method can repair it.
+	NoWait bool
 }
 
 var errUnboundPort = errors.New("limpet: this Port belongs to no key: declare it as a field of a class, " +
@@ -76,18 +91,38 @@ func (p Port) Number() int {
 }
 
 // Start starts a process, and returns when it listens at [Port.Number]. If the process ends first, the error has its last output.
-// If ctx ends first, Start ends the process. Afterwards, ctx has no effect.
+// If ctx ends first, Start ends the process. Afterwards, ctx has no effect. With [Command.NoWait], Start ignores ctx.
 //
 // The process ends with the instance, also if the worker is killed, together with its process group, and on Linux with all its
-// descendants. If it ends by itself, the next request starts it again. Another Start replaces it. On Windows, Start returns an error.
+// descendants. Another Start replaces it. On Windows, no process can be started.
+//
+// If the start fails, or the process ends by itself, a later request starts it again. If Load has waited until the process listened,
+// the whole instance is saved, closed and loaded again instead, because the rest of Load may have prepared the server.
 func (p Port) Start(ctx context.Context, command Command) error {
 	if p.opened == nil {
 		return errUnboundPort
 	}
-	if err := p.opened.Start(ctx, p.name, workerport.Command{Args: command.Args, Dir: command.Dir, Env: command.Env}); err != nil {
+	err := p.opened.Start(ctx, p.name, workerport.Command{
+		Args: command.Args, Dir: command.Dir, Env: command.Env, NoWait: command.NoWait, InLoad: !command.NoWait && !p.opened.isLoaded.Load(),
+	})
+	if err != nil {
 		return fmt.Errorf("limpet: %w", err)
 	}
 	return nil
+}
+
+// Output returns the latest lines that the port's processes in this instance have written to standard output and standard error, up
+// to 64 KiB of valid UTF-8. A line that begins with "limpet:" follows each process that has ended or couldn't start. If a process is
+// still starting, Output first waits up to 10 s until it listens or ends.
+func (p Port) Output(ctx context.Context) (string, error) {
+	if p.opened == nil {
+		return "", errUnboundPort
+	}
+	text, err := p.opened.Output(ctx, p.name)
+	if err != nil {
+		return "", fmt.Errorf("limpet: %w", err)
+	}
+	return text, nil
 }
 
 // portField is a field of an instance whose type is [Port].
@@ -130,6 +165,11 @@ func readPortTags(f reflect.StructField) (port portField, err error) {
 			return port, fmt.Errorf("the tag grace is %q: must be a duration from 0s to 1h, such as 30s", grace)
 		}
 	}
+	if address, hasAddress := f.Tag.Lookup("address"); hasAddress {
+		if port.HasPublicAddress, err = workerport.ParseAddress(address); err != nil {
+			return port, err
+		}
+	}
 	return port, workerport.CheckName(port.Name)
 }
 
@@ -155,7 +195,7 @@ func (c *class) portOptions() *limpetv1.PortOptions {
 // addLoadMethod adds the method with which a node loads an instance for a request.
 func addLoadMethod[T Stateful](c *Class[T]) {
 	load := func(T, Context, *struct{}) (*struct{}, error) { return nil, nil } //nolint:nilnil // its result is null in all languages
-	declareMethod(c, limpetv1.LoadMethod, load, methodOption(func(m *methodSettings) { m.isOfLibrary = true }))
+	declareMethod(c, limpetv1.LoadMethod, load, WithExecutionTimeout(loadTimeout), methodOption(func(m *methodSettings) { m.isOfLibrary = true }))
 }
 
 // keepTunnels lets the nodes reach the ports of the worker's instances, until ctx ends.
@@ -191,7 +231,7 @@ func (s *instanceSet) openPorts(e *instanceEntry, fence int64) error {
 		s.log.Error("limpet: failed to open the ports of a key", "key", e.key, "error", err)
 		return fmt.Errorf("%s: %w", s.title(e), err)
 	}
-	e.ports.Store(ports)
+	e.ports.Store(&openedPorts{Instance: ports})
 	return nil
 }
 
@@ -206,8 +246,39 @@ func (s *instanceSet) bindPorts(e *instanceEntry) {
 // and then been given up.
 func (e *instanceEntry) admitRequests() {
 	if ports := e.ports.Load(); ports != nil {
+		ports.isLoaded.Store(true)
 		ports.Ready()
 	}
+}
+
+// endRestartPauses lets the next request start an ended server at once, because a method may have repaired its files.
+func (e *instanceEntry) endRestartPauses() {
+	if ports := e.ports.Load(); ports != nil {
+		ports.CallEnded()
+	}
+}
+
+// hasLostServer reports whether a server that the instance's Load has awaited has ended. It doesn't need the lock of the key.
+func (e *instanceEntry) hasLostServer() bool {
+	ports := e.ports.Load()
+	return ports != nil && ports.NeedsReload()
+}
+
+// closeAfterLostServer saves and closes an instance, so that the attempt loads a new one. After a failed Save, the instance stays
+// without its requests, as in a free run. A method may then repair what can't be saved, unless the method depends on the reload.
+func (s *instanceSet) closeAfterLostServer(task *taskContext, e *instanceEntry, m *methodSettings) error {
+	e.gate.shut(sharedGrace)
+	e.hasChanges.Store(true) // requests can have changed the instance without a method
+	err := s.save(task, e)
+	if err == nil || givesUpChanges(err) || e.instance == nil {
+		s.drop(e, "Save has failed") // a saved instance has no changes to report
+		return nil
+	}
+	e.gate.open(loadedInstance{e.instance, e.fence, e.state, e.folder})
+	if m.save || m.isOfLibrary {
+		return err
+	}
+	return nil
 }
 
 // drainPorts refuses new connections, and waits for the open ones. It leaves half of the free run's time for Save and Close.

@@ -35,7 +35,7 @@ type preview struct {
 	limpet.Stored[struct{}]
 
 	Web   limpet.Port
-	API   limpet.Port `grace:"2m"`
+	API   limpet.Port `grace:"2m" address:"public"`
 	Other limpet.Port `grace:"0s" port:"Debug_1"`
 
 	service *previewService
@@ -53,10 +53,10 @@ func (p *preview) Close() error                  { return p.service.step(nil, "c
 type previewService struct {
 	*counterService
 
-	cluster  *limpettest.Cluster
-	work     *limpet.Method[struct{}, struct{}]
-	tunnel   *nodetest.Tunnel
-	instance atomic.Pointer[preview]
+	cluster    *limpettest.Cluster
+	work, peek *limpet.Method[struct{}, struct{}]
+	tunnel     *nodetest.Tunnel
+	instance   atomic.Pointer[preview]
 }
 
 func startPreviews(t *testing.T, opts ...limpet.Option) *previewService {
@@ -76,7 +76,10 @@ func startPreviews(t *testing.T, opts ...limpet.Option) *previewService {
 	class := limpet.NewClass(s.cluster.Client(), "preview", func() *preview { return &preview{service: s} }, limpet.ClassOptions{Keep: time.Hour, Saves: limpet.OnLeave})
 	s.work = limpet.NewMethod(class, "work", func(p *preview, ctx limpet.Context, in struct{}) (struct{}, error) {
 		return in, s.step(ctx, "work", p.Key)
-	}, limpet.WithExecutionTimeout(time.Second))
+	}, limpet.WithExecutionTimeout(10*time.Second))
+	s.peek = limpet.NewMethod(class, "peek", func(p *preview, ctx limpet.Context, in struct{}) (struct{}, error) {
+		return in, s.step(ctx, "peek", p.Key)
+	}, limpet.WithShared())
 	s.cluster.StartWorker(limpet.WithClasses(class), limpet.WithDrainTimeout(4*time.Second))
 	s.tunnel = <-node.Tunnels
 	return s
@@ -158,9 +161,9 @@ func TestPortsAreReadyFromTheEndOfLoadUntilTheFreeRun(t *testing.T) {
 		wantNoError(t, s.load())
 		var got []string
 		for _, port := range s.describe() {
-			got = append(got, fmt.Sprint(port.GetName(), " ", port.GetGraceMs()))
+			got = append(got, fmt.Sprint(port.GetName(), " ", port.GetGraceMs(), " ", port.GetHasPublicAddress()))
 		}
-		if want := []string{"Debug_1 0", "api 120000", "web 30000"}; !slices.Equal(got, want) {
+		if want := []string{"Debug_1 0 false", "api 120000 true", "web 30000 false"}; !slices.Equal(got, want) {
 			t.Errorf("got the ports %q, want %q", got, want)
 		}
 		_, err := s.work.Call(t.Context(), "a", struct{}{})
@@ -292,7 +295,12 @@ func (s *site) Load(ctx limpet.Context) error {
 //nolint:gochecknoinits // the server must start instead of the tests
 func init() {
 	if text := os.Getenv(siteKeyVariable); text != "" {
-		answer := func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, text) }
+		answer := func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/crash" {
+				os.Exit(1)
+			}
+			_, _ = io.WriteString(w, text)
+		}
 		panic(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), http.HandlerFunc(answer)))
 	}
 }
@@ -333,6 +341,136 @@ func TestFakeRunsTheProcessOfAPortUntilItsInstanceEnds(t *testing.T) {
 		_, err := createURL(names[0], names[1], names[2])
 		wantText(t, fmt.Sprint(err), want)
 	}
+}
+
+func TestLoadForARequestHasTenMinutes(t *testing.T) {
+	testkit.Within(t, 10*time.Minute, func(t *testing.T) {
+		s := startPreviews(t)
+		s.on("load", func(ctx limpet.Context) error {
+			time.Sleep(10*time.Minute - time.Second)
+			return ctx.Err()
+		})
+		wantNoError(t, s.load())
+		s.wantPorts("after a slow load", true, true)
+	})
+}
+
+func (s *previewService) startServer(ctx limpet.Context) error {
+	program, err := os.Executable()
+	return errors.Join(err, s.instance.Load().Web.Start(ctx, limpet.Command{Args: []string{program}, Env: map[string]string{siteKeyVariable: "a"}}))
+}
+
+// crashServer ends the server of the latest instance, and waits until the worker knows that.
+func (s *previewService) crashServer() {
+	s.t.Helper()
+	web := s.instance.Load().Web
+	c, err := new(net.Dialer).DialContext(s.t.Context(), "tcp", "127.0.0.1:"+strconv.Itoa(web.Number()))
+	wantNoError(s.t, err)
+	defer func() { _ = c.Close() }()
+	_, err = io.WriteString(c, "GET /crash HTTP/1.0\r\n\r\n")
+	wantNoError(s.t, err)
+	testkit.WaitFor(s.t, "the end of the server", func() bool {
+		output, err := web.Output(s.t.Context())
+		return err == nil && strings.Contains(output, "has exited with status 1")
+	})
+}
+
+func (s *previewService) call(method *limpet.Method[struct{}, struct{}]) {
+	s.t.Helper()
+	_, err := method.Call(s.t.Context(), "a", struct{}{})
+	wantNoError(s.t, err)
+}
+
+func TestInstanceIsLoadedAgainAfterTheServerOfItsLoadHasEnded(t *testing.T) {
+	s := startPreviews(t)
+	s.on("load", s.startServer)
+	wantNoError(t, s.load())
+	s.wantSteps("load a")
+	for _, next := range []struct {
+		do    func()
+		steps []string
+	}{
+		{func() { wantNoError(t, s.load()) }, nil},
+		{func() { s.call(s.work) }, []string{"work a"}},
+		{func() { s.call(s.peek) }, []string{"peek a"}},
+	} {
+		fence := s.instance.Load().Fence
+		s.crashServer()
+		s.wantPorts("without the server", false, true)
+		s.on("load", s.startServer)
+		next.do()
+		s.wantSteps(append([]string{"save a", "close a", "load a"}, next.steps...)...)
+		if s.wantPorts("after the reload", true, true); s.instance.Load().Fence <= fence {
+			t.Errorf("the new instance has the fence %d, want more than %d", s.instance.Load().Fence, fence)
+		}
+	}
+
+	s.on("work", s.startServer) // this start is an ordinary one
+	s.call(s.work)
+	s.crashServer()
+	s.call(s.work)
+	s.wantSteps("work a", "work a")
+}
+
+func TestReloadWaitsForTheRunningMethodAndForASave(t *testing.T) {
+	s, began, stopped := startPreviews(t), make(chan struct{}), make(chan struct{})
+	s.on("load", s.startServer)
+	s.on("work", func(limpet.Context) error {
+		close(began)
+		<-stopped
+		return nil
+	})
+	running, err := s.work.Start(t.Context(), "a", struct{}{})
+	wantNoError(t, err)
+	<-began
+	s.crashServer()
+	s.call(s.peek)
+	close(stopped)
+	_, err = running.Result(t.Context())
+	wantNoError(t, err)
+	s.wantSteps("load a", "work a", "peek a")
+
+	s.on("save", failStep)
+	s.on("save", failStep)
+	wantText(t, fmt.Sprint(s.load()), "Save")
+	s.call(s.work)
+	s.wantPorts("after a failed Save", false, true)
+	wantNoError(t, s.load())
+	s.wantSteps("save a", "save a", "work a", "save a", "close a", "load a")
+}
+
+// project has a server that works only while its folder has the file config.
+type project struct {
+	limpet.Stored[struct{}]
+
+	Web   limpet.Port
+	Files limpet.Folder `sticky:"HARD"`
+}
+
+func (p *project) Load(ctx limpet.Context) error {
+	program, err := os.Executable()
+	args := []string{"sh", "-c", `cat config && exec "$0"`, program}
+	return errors.Join(err, p.Web.Start(ctx, limpet.Command{Args: args, Dir: p.Files.Path(), Env: map[string]string{siteKeyVariable: "a"}, NoWait: true}))
+}
+
+func TestMethodReadsTheOutputOfABrokenServerAndRepairsIt(t *testing.T) {
+	cluster := limpettest.New(t)
+	createURL := func(ctx context.Context) error {
+		_, err := cluster.Client().CreateURL(ctx, "project", "a", "web", limpet.URLOptions{User: "ada"})
+		return err
+	}
+	class := limpet.NewClass(cluster.Client(), "project", func() *project { return &project{} }, limpet.ClassOptions{})
+	repair := limpet.NewMethod(class, "repair", func(p *project, ctx limpet.Context, _ struct{}) (string, error) {
+		output, err := p.Web.Output(ctx)
+		return output, errors.Join(err, createURL(ctx), os.WriteFile(p.Files.Path()+"/config", nil, 0o600))
+	})
+	cluster.StartWorker(limpet.WithClasses(class))
+	wantText(t, fmt.Sprint(createURL(t.Context())), "cat: ", "status 1")
+	wantNoError(t, cluster.Release("project", "a"))
+	output, err := repair.Call(t.Context(), "a", struct{}{})
+	wantNoError(t, err)
+	wantText(t, output, "cat: ", "sh has exited with status 1\n")
+	wantNoError(t, createURL(t.Context()))
 }
 
 func TestFakeDoesNotReloadAnInstanceWithAPort(t *testing.T) {
@@ -384,6 +522,7 @@ func TestPortsOnTheWire(t *testing.T) {
 		c := startPreviews(t, limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(record))).cluster.Client()
 		want := &limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{
 			Space: "preview", Ports: &limpetv1.PortOptions{KeepMs: 3_600_000}, Stored: &limpetv1.StoredOptions{KeepMs: 3_600_000},
+			SharedMethods: []string{"peek"},
 		}}}
 		if !proto.Equal(&declared, want) || !slices.Contains(actions, "preview.limpet-load:limpet-load:stored") {
 			t.Errorf("the worker declares %v and the actions %q", &declared, actions)
@@ -421,6 +560,10 @@ func TestInvalidPortsAreRejected(t *testing.T) {
 		`grace is "61m"`: declareClass[struct {
 			storesNothing
 			Web limpet.Port `grace:"61m"`
+		}],
+		`address is "": must be local or public`: declareClass[struct {
+			storesNothing
+			Web limpet.Port `address:""`
 		}],
 		`name is "my-web"`: declareClass[struct {
 			storesNothing
@@ -464,6 +607,8 @@ func TestInvalidPortsAreRejected(t *testing.T) {
 
 func TestPortWithoutAKeyHasNoNumber(t *testing.T) {
 	wantText(t, fmt.Sprint(limpet.Port{}.Start(t.Context(), limpet.Command{Args: []string{"true"}})), "belongs to no key")
+	_, err := limpet.Port{}.Output(t.Context())
+	wantText(t, fmt.Sprint(err), "belongs to no key")
 	defer func() { wantText(t, fmt.Sprint(recover()), "belongs to no key") }()
 	_ = limpet.Port{}.Number()
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -343,6 +345,60 @@ func TestLoadWaitsUntilItsAmountIsFreeInTheProcess(t *testing.T) {
 		close(closed)
 		s.wantSteps("load 14-a, add 14-a")
 	})
+}
+
+func TestLoadThatOutlastsItsCallFreesItsAmount(t *testing.T) {
+	testOwnTotal(t, 10*time.Second, 10*time.Second, func(s *modelService, add, addOther *limpet.Method[amount, int]) {
+		s.on("load", func(ctx limpet.Context) error { <-ctx.Done(); return ctx.Err() })
+		_, err := s.start(addOther, "14-slow").Result(s.t.Context())
+		wantCode(s.t, err, limpet.CodeTimeout)
+		s.wantSteps("claim 14000, load 14-slow, close 14-slow")
+		s.start(add, "14-a")
+		s.wantSteps("claim 14000, load 14-a, add 14-a")
+	})
+}
+
+// weights is a class whose errors refer to its instance.
+type weights struct {
+	storesNothing
+	needsGPU
+
+	onLoad func(*weights) error
+}
+
+func (w *weights) Load(limpet.Context) error { return w.onLoad(w) }
+func (w *weights) Error() string             { return "out of memory" }
+
+func TestLibraryKeepsNoInstanceWhoseAmountIsFree(t *testing.T) {
+	for name, load := range map[string]func(*weights) error{
+		"error":   func(w *weights) error { return w },
+		"panic":   func(w *weights) error { panic(w) },
+		"release": func(*weights) error { return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				var latest weak.Pointer[weights]
+				cluster := limpettest.New(t, limpet.WithLogger(slog.New(slog.DiscardHandler)))
+				class := limpet.NewClass(cluster.Client(), "weights", func() *weights {
+					if runtime.GC(); latest.Value() != nil {
+						t.Error("the previous instance is still in memory")
+					}
+					w := &weights{onLoad: load}
+					latest = weak.Make(w)
+					return w
+				}, limpet.ClassOptions{})
+				ask := func(*weights, limpet.Context, struct{}) (int, error) { return 0, nil }
+				methods := []*limpet.Method[struct{}, int]{limpet.NewMethod(class, "ask", ask), limpet.NewMethod(class, "peek", ask, limpet.WithShared())}
+				cluster.StartWorker(limpet.WithClasses(class))
+				for i := range 3 {
+					if _, err := methods[i%2].Call(t.Context(), fmt.Sprint(i), struct{}{}); (err == nil) != (name == "release") {
+						t.Fatalf("got the error %v", err)
+					}
+					wantNoError(t, cluster.Release("weights", fmt.Sprint(i)))
+				}
+			})
+		})
+	}
 }
 
 func TestLoadFailsAfter20SecondsWithoutRoom(t *testing.T) {

@@ -65,7 +65,7 @@ type sharedCall struct {
 }
 
 // callShared executes one attempt of a shared call, and returns the result.
-func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
+func (s *instanceSet) callShared(ctx Context, m *methodSettings, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
 	key, err := s.assignedKeyOf(ctx)
 	if err != nil {
 		return none, err
@@ -75,7 +75,7 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 	task, call := parentOf(ctx).withContext(interruptible), &sharedCall{interrupt: interrupt, returned: make(chan struct{})}
 	e := s.enter(key.Key)
 	defer s.leave(e)
-	if err := s.awaitAdmission(task, e, key, call); err != nil {
+	if err := s.awaitAdmission(task, e, key, m, call); err != nil {
 		return none, err
 	}
 	defer e.gate.dismiss(call)
@@ -128,25 +128,38 @@ func (s *instanceSet) runOrAbandon(task *taskContext, instance Stateful, method 
 	return none, context.Cause(task)
 }
 
-// awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can.
-func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, call *sharedCall) error {
+// awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can. Beside a running method, the
+// call joins an instance that has lost its server, because it may be the call that stops this method.
+func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, m *methodSettings, call *sharedCall) error {
 	defer s.beginAttempt(task, key.Key, key.Fence)()
+	prepareIfUnlocked := func() (wasUnlocked bool, err error) {
+		select {
+		case e.lock <- struct{}{}: // a released lock passes directly to a waiting call, so no call waits for it now
+			defer e.unlock()
+		default:
+			return false, nil
+		}
+		if task.Err() != nil { // a free run may have interrupted this call, and ended, since the last check
+			return true, context.Cause(task)
+		}
+		e.times = task.times
+		return true, s.prepareInstance(task, e, &key, m)
+	}
+	if e.hasLostServer() {
+		if _, err := prepareIfUnlocked(); err != nil {
+			return err
+		}
+	}
 	for task.Err() == nil {
 		changed, err := s.tryAdmission(e, key, call)
 		if changed == nil {
 			return err
 		}
-		select {
-		case e.lock <- struct{}{}: // a released lock passes directly to a waiting call, so no call waits for it now
-			err = context.Cause(task) // a free run may have interrupted this call, and ended, since the last check
-			if err == nil {
-				e.times = task.times
-				err = s.prepareInstance(task, e, &key, false)
-			}
-			if e.unlock(); err != nil {
-				return err
-			}
-		default:
+		wasUnlocked, err := prepareIfUnlocked()
+		if err != nil {
+			return err
+		}
+		if !wasUnlocked {
 			select {
 			case <-changed:
 			case <-task.Done():

@@ -84,6 +84,7 @@ func New(tb testing.TB, opts ...limpet.Option) *Cluster {
 	c.client, err = limpet.New(append([]limpet.Option{
 		limpet.WithToken(emptyObject + "." + emptyObject + "." + emptyObject), limpet.WithEndpoints("localhost:0"),
 		limpet.WithLogger(slog.New(slog.NewTextHandler(output, &slog.HandlerOptions{Level: slog.LevelWarn}))),
+		limpet.WithInterceptor(nameRunInRequests),
 		limpet.WithDialOptions(
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }),

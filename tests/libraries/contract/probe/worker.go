@@ -277,7 +277,7 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 		out.Ratio = math.NaN()
 	case "large":
 		out.Large = strings.Repeat("x", 5_000_000)
-	case "serve", "connect", "listen":
+	case "serve", "output", "connect", "listen":
 		return p.usePorts(ctx, s)
 	case "amount":
 		out.Values = append(out.Values, fmt.Sprint(p.amount()))
