@@ -24,11 +24,23 @@ function defineHelpers() {
     socket.onmessage = (event) => done(event.data);
     socket.onclose = () => done('failed');
   });
+  window.setByServer = (cookie) => read(`/header?${new URLSearchParams({ 'Set-Cookie': cookie })}`);
+  window.sentCookies = async () => (await read('/cookies')).split('; ').filter(Boolean).sort();
   window.submit = (method, action) => {
     const frame = add('iframe', { name: `frame-${Math.random()}` });
     add('form', { method, action, target: frame.name }).submit();
     return settled(frame);
   };
+}
+
+/** Runs in a page, and causes each kind of request for another origin. It returns the answers that a page could read. */
+async function tryEachRequest(other) {
+  await Promise.all([
+    read(`${other}/attempt-no-cors`, { mode: 'no-cors', method: 'POST' }), embed('img', `${other}/attempt-image`), embed('iframe', `${other}/attempt-iframe`),
+    submit('POST', `${other}/attempt-post`), submit('GET', `${other}/attempt-get`), embed('iframe', `${other}/.limpet/enter?to=/attempt-entry`),
+    embed('img', `/redirect?to=${other}/attempt-redirect`), read(`${other}/attempt-no-referrer`, { mode: 'no-cors', method: 'POST', referrerPolicy: 'no-referrer' }),
+  ]);
+  return Promise.all([read(`${other}/attempt-fetch`), firstMessage(`${other}/attempt-socket`)]);
 }
 
 /** Waits until a page or a frame shows the server of a key, and has sent its report. */
@@ -63,6 +75,13 @@ for (const [name, start] of Object.entries({ 'limpet dev': startDev, 'behind ngi
       const page = await open(`http://${host}:${appPort}/`);
       await page.waitForLoadState();
       return page;
+    };
+    /** Adds a frame with a key's page to the application's page, and returns the frame. */
+    const openFrame = async (app, key, path) => {
+      await app.evaluate((src) => embed('iframe', src), await createUrl(key, path));
+      const frame = app.mainFrame().childFrames().at(-1);
+      await expectSite(frame, key);
+      return frame;
     };
     const originOf = (page) => new URL(page.url()).origin;
     const attemptsAt = async (key) => (await cluster.requestsOf(key)).map((request) => request.url).filter((url) => url.includes('attempt'));
@@ -114,6 +133,60 @@ for (const [name, start] of Object.entries({ 'limpet dev': startDev, 'behind ngi
       assert.equal(app.frames().length, 3);
     });
 
+    for (const place of ['tab', 'frame']) {
+      const openPlace = async (key) => (place === 'tab' ? openSite(key) : openFrame(await openApp(), key, '/unframed'));
+
+      test(`a server's login, redirect and cookies work in a ${place}`, async () => {
+        const key = `login-${place}`;
+        const page = await openPlace(key);
+        await page.evaluate(() => document.body.appendChild(Object.assign(document.createElement('form'), { method: 'POST', action: '/login' })).submit());
+        await page.waitForURL(`${originOf(page)}/home`);
+        const { headers } = (await cluster.requestsOf(key)).find((request) => request.url === '/login');
+        assert.deepEqual([headers.origin, headers.referer], [`http://${headers.host}`, `${headers['x-forwarded-proto']}://${headers['x-forwarded-host']}${place === 'tab' ? '/' : '/unframed'}`]);
+
+        const cookies = ['csrf=1', 'local=1; Domain=127.0.0.1', '__Host-a=1; Secure; Path=/', '__Secure-a=1; Secure; SameSite=None'];
+        await page.evaluate((all) => Promise.all(all.map(setByServer)), cookies);
+        const readable = ['__Host-a=1', '__Secure-a=1', 'csrf=1', 'local=1'];
+        assert.deepEqual(await page.evaluate(() => sentCookies()), [...readable, 'login=ada']);
+        assert.deepEqual(await page.evaluate(() => document.cookie.split('; ').sort()), readable);
+        await page.evaluate(() => firstMessage('/socket'));
+        assert.match((await cluster.requestsOf(key)).at(-1).headers.cookie, /login=ada/);
+        const other = await (place === 'tab' ? openFrame(await openApp(), key) : openSite(key));
+        assert.deepEqual(await other.evaluate(() => sentCookies()), [], 'the tab and the frame share cookies');
+
+        await page.evaluate((all) => Promise.all(all.map((cookie) => setByServer(`${cookie}; Max-Age=0`))), [...cookies, 'login=']);
+        assert.deepEqual(await page.evaluate(() => sentCookies()), []);
+      });
+
+      test(`a script replaces a server's cookie in a ${place}`, async () => {
+        const page = await openPlace(`script-${place}`);
+        const attributes = place === 'tab' ? '' : '; Secure; SameSite=None; Partitioned';
+        await page.evaluate(async (more) => {
+          await setByServer('theme=light');
+          document.cookie = `theme=dark${more}`;
+          document.cookie = 'plain=1';
+        }, attributes);
+        assert.deepEqual(await page.evaluate(() => sentCookies()), place === 'tab' ? ['plain=1', 'theme=dark'] : ['theme=dark']);
+      });
+
+      test(`a server can't set a cookie for other keys in a ${place}`, async () => {
+        const [page, other] = [await openPlace('hostile'), await openPlace('victim')];
+        await page.evaluate(() => setByServer(`planted=1; Domain=${location.hostname.replace(/^\w+\./, '')}`));
+        assert.deepEqual([await page.evaluate(() => sentCookies()), await other.evaluate(() => sentCookies())], [['planted=1'], []]);
+        await page.evaluate(() => setByServer('planted=; Max-Age=0'));
+      });
+    }
+
+    test("neither the application nor a frame beside it can use a frame's login", async () => {
+      const app = await openApp();
+      const [target, beside] = [await openFrame(app, 'framed'), await openFrame(app, 'hostile')];
+      await target.evaluate(() => read('/login', { method: 'POST' }));
+      assert.deepEqual(await target.evaluate(() => sentCookies()), ['login=ada']);
+      for (const page of [app, beside]) assert.deepEqual(await page.evaluate(tryEachRequest, originOf(target)), ['failed', 'failed']);
+      await app.evaluate((url) => new Promise((done) => Object.assign(document.querySelector('iframe'), { onload: () => done(), src: url })), `${originOf(target)}/attempt-navigate`);
+      assert.deepEqual(await attemptsAt('framed'), []);
+    });
+
     test("another origin can't embed a page, even with its URL", async () => {
       const app = await openApp('unlisted.localhost');
       await app.evaluate((src) => embed('iframe', src), await createUrl('victim', '/attempt-embedded'));
@@ -131,15 +204,7 @@ for (const [name, start] of Object.entries({ 'limpet dev': startDev, 'behind ngi
     });
 
     test("a page can't use another key's port", async () => {
-      const results = await hostile.evaluate(async (other) => {
-        await Promise.all([
-          read(`${other}/attempt-no-cors`, { mode: 'no-cors', method: 'POST' }), embed('img', `${other}/attempt-image`), embed('iframe', `${other}/attempt-iframe`),
-          submit('POST', `${other}/attempt-post`), submit('GET', `${other}/attempt-get`), embed('iframe', `${other}/.limpet/enter?to=/attempt-entry`),
-          embed('img', `/redirect?to=${other}/attempt-redirect`),
-        ]);
-        return Promise.all([read(`${other}/attempt-fetch`), firstMessage(`${other}/attempt-socket`)]);
-      }, originOf(victim));
-      assert.deepEqual(results, ['failed', 'failed']);
+      assert.deepEqual(await hostile.evaluate(tryEachRequest, originOf(victim)), ['failed', 'failed']);
       for (const path of ['/attempt-window', '/.limpet/enter?to=/attempt-entry-window']) {
         const [popup] = await Promise.all([context.waitForEvent('page'), hostile.evaluate((url) => { window.open(url); }, originOf(victim) + path)]);
         await popup.getByText(refusal).or(popup.locator('h1')).waitFor();

@@ -23,6 +23,9 @@ const server = createServer(async (request, answer) => {
   const cached = { 'Cache-Control': 'max-age=3600' };
   if (pathname === '/redirect') answer.writeHead(302, { Location: searchParams.get('to') }).end();
   else if (pathname === '/header') send('text/plain', key, Object.fromEntries(searchParams));
+  else if (pathname === '/cookies') send('text/plain', request.headers.cookie ?? '');
+  else if (pathname === '/login') answer.writeHead(303, { Location: `http://${request.headers.host}/home`, 'Set-Cookie': 'login=ada; HttpOnly; SameSite=Strict' }).end();
+  else if (pathname === '/unframed') send('text/html', page, { 'X-Frame-Options': 'DENY', 'Content-Security-Policy': "frame-ancestors 'none'" });
   else if (pathname.endsWith('.js')) send('text/javascript', `self.loadedFrom = '${key}';`, { ...cached, 'Access-Control-Allow-Origin': '*' });
   else if (pathname === '/cached') send('text/html', page, { ...cached, 'No-Vary-Search': 'params' });
   else if (request.headers['sec-fetch-mode'] === 'navigate') send('text/html', page, { 'Referrer-Policy': 'unsafe-url' });
