@@ -21,6 +21,12 @@ import (
 // of its last one, if that is earlier. The return of a worker can only delay the end, so it wakes no key: the deadline of the
 // task runs computes the end again. After the wait, the key only prefers its disk. While no run of the key wants a worker, as
 // during the pause of a method, the time doesn't count.
+//
+// # Full disks
+//
+// A worker sends a measurement of its disk every few seconds, and before each load. Only news become a log entry; see [IsDiskSpaceNews].
+// The scheduler avoids a full disk for keys that need a new folder. A key with a folder still goes there, so that it can delete files.
+// Keys can arrive before the report does, above all when a worker starts. The worker declines them, and they are placed again.
 
 // These constants are part of the log's meaning.
 const (
@@ -29,6 +35,53 @@ const (
 	// maxExaminedDisks limits the search for unused disks.
 	maxExaminedDisks = 32
 )
+
+// minDiskSpaceInterval is the shortest time between two log entries in which only the free bytes of a worker's disk change.
+const minDiskSpaceInterval = time.Minute
+
+// IsDiskSpaceNews reports whether a worker's measurement, which can be nil, is worth a log entry. It is if the shortage has changed,
+// or if the free bytes have changed by more than a tenth. So a disk in steady use causes no entries.
+func IsDiskSpaceNews(v state.View, w *state.Worker, measured *limpetv1.DiskSpace) bool {
+	old := w.DiskSpace
+	if old == nil || old.Shortage != measured.GetShortage() || old.NeedsLongPaths != (measured == nil) {
+		return true
+	}
+	change := measured.GetFreeBytes() - old.FreeBytes
+	return max(change, -change) > old.FreeBytes/10 && v.Now().Sub(old.ReportedAt) >= minDiskSpaceInterval
+}
+
+func (m *Machine) reportDiskSpace(c *limpetv1.ReportDiskSpace) (Result, *Refusal) {
+	s, measured := m.st, c.GetDiskSpace()
+	w, refusal := m.findCallingWorker(c.GetTenantId(), c.GetWorkerId(), newCaller(c))
+	if refusal != nil || w.Disk == "" {
+		return Result{Ignored: refusal == nil}, refusal
+	}
+	next := *w
+	next.DiskSpace = &state.DiskSpace{
+		FreeBytes: measured.GetFreeBytes(), TotalBytes: measured.GetTotalBytes(), Shortage: measured.GetShortage(),
+		ReportedAt: s.Now(), NeedsLongPaths: measured == nil,
+	}
+	if next.DiskSpace.IsFull() && w.DiskSpace.IsFull() {
+		next.DiskSpace.FullFence = w.DiskSpace.FullFence
+	} else if next.DiskSpace.IsFull() {
+		next.DiskSpace.FullFence = s.NextFence()
+	}
+	m.storeWorker(&next)
+	return Result{}, nil
+}
+
+// leaveFullDisk takes a key without a folder from the worker w, if the scheduler has chosen w without knowing that the key would need
+// room on a full disk. It reports whether it has. If the scheduler chooses w again, the key stays, so no key goes round for ever.
+func (m *Machine) leaveFullDisk(id state.KeyID, w *state.Worker, hadFolder bool) bool {
+	s := m.st
+	b, _ := s.Binding(id)
+	isUninformed := w.DiskSpace.IsFull() && (hadFolder || b.Fence < w.DiskSpace.FullFence)
+	if !isUninformed || s.ResidentFolder(id) != nil || b.FreeRun != "" || hasStartedWorkflow(s.View, id) {
+		return false
+	}
+	m.turnKeyAway(b)
+	return true
+}
 
 // directRunsToDisk updates the waits of the ready runs of a key without a binding.
 func (m *Machine) directRunsToDisk(id state.KeyID) {

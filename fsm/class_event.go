@@ -16,8 +16,8 @@ import (
 // early: to newer events of their key, and to the events of other keys if the tenant's topics are short of room.
 //
 // A cursor consists of the topic's stream and an index. A topic ends with its last message, so the stored key has a copy of both,
-// and the next topic continues there. Thus the cursor of a state stays valid while the key is quiet. A key without state and timers
-// has no such copy, and begins another stream.
+// and the next topic continues there. Thus the cursor of a state stays valid while the key is quiet. A key without state, timers and
+// a folder has no such copy, and begins another stream.
 //
 // A method must know its cursor before its commit. So a new stream is named after the run that publishes the first event. If a
 // run stores data without an event, the stream begins there, at index 0. So deleting a stored key always makes its cursors invalid.

@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -20,6 +21,7 @@ import (
 //	KEEP      before the load      The folder is here. The worker has written the key's fence into it, and the record gets that fence.
 //	DROP      before the load      A SOFT folder is elsewhere, older or missing. From now on, no copy of it is current.
 //	CREATE    after the load       A new folder is complete. Until then, the key has no record, so half a clone binds it to no disk.
+//	DECLINE   before the load      The key needs a new folder, but the disk is full. The key may leave at once; see class_disk.go.
 //
 // A copy of the folder with a lower fence has missed a load, so its files are older. The worker writes first: in the other order, a
 // crash would make the only copy look old. A plain count of loads would fail. If a cloned disk raises its count and dies before it
@@ -88,14 +90,19 @@ func (m *Machine) putFolder(c *limpetv1.PutFolder) (Result, *Refusal) {
 		ID: change.GetFolderId(), Disk: disk.ID, DiskSeq: disk.CreatedSeq, Fence: c.GetFence(), IsHard: options.IsHard, Wait: options.Wait,
 	}
 	holder := ""
-	switch change.GetOperation() { //nolint:exhaustive // the default covers the unspecified operation
-	case limpetv1.FolderChange_KEEP:
+	switch operation := change.GetOperation(); {
+	case operation == limpetv1.FolderChange_KEEP:
 		refusal = m.keepFolder(id, &reported)
-	case limpetv1.FolderChange_DROP:
+	case operation == limpetv1.FolderChange_DROP:
 		refusal = m.dropFolder(id, &reported)
-	case limpetv1.FolderChange_CREATE:
+	case operation == limpetv1.FolderChange_CREATE:
 		refusal = m.createFolder(id, &reported, w)
-	case limpetv1.FolderChange_WAIT:
+	case operation == limpetv1.FolderChange_DECLINE && s.Has(feature.DiskSpace):
+		hadFolder := s.ResidentFolder(id) != nil
+		if refusal = m.dropFolder(id, &reported); refusal == nil && m.leaveFullDisk(id, w, hadFolder) {
+			return Result{Ignored: true}, nil
+		}
+	case operation == limpetv1.FolderChange_WAIT:
 		holder = truncate(change.GetHolder(), maxFolderHolderBytes)
 	default:
 		refusal = refuse(CodeInvalid, "change.operation", change.GetOperation().String(), cause.FolderOperationUnknown)
@@ -153,6 +160,9 @@ func (m *Machine) createFolder(id state.KeyID, reported *state.KeyFolder, w *sta
 	} else if current != nil {
 		return refuse(CodeConflict, "change.folder_id", reported.ID, cause.FolderNotCurrent, id.Name())
 	}
+	if refusal := CheckRoomForFolder(s.View, id); refusal != nil {
+		return refusal
+	}
 	old, _ := s.StoredKey(id)
 	next := state.StoredKey{ID: id, UpdatedWall: s.Wall(), LastEvent: s.LastKeyEvent(id)}
 	if old != nil {
@@ -161,22 +171,39 @@ func (m *Machine) createFolder(id state.KeyID, reported *state.KeyFolder, w *sta
 		setExpiry(s.View, &next, s.Now().Add(keep))
 	}
 	next.Folder = reported
-	if why := checkRoomForState(s.View, id, storedGrowth{}.add(s.View, old, &next)); why != nil {
-		return refuseWithReason(CodeExhausted, "key", id.Name(), *why)
-	}
 	if !s.HasStoredKeys(w.Tenant, id.Space()) {
 		m.makeClassStored(w, id.Space())
 	}
 	m.setStoredKey(id, &next)
+	if next.LastEvent.Stream == "" && s.Has(feature.ReplacedFolders) { // the key's watchers need the cursor that ends with the key
+		m.addEffect(TopicChanged, string(state.KeyTopicID(id)))
+	}
 	m.addKeyNews(News{Kind: FolderCreated, Key: id})
 	return nil
 }
 
-// setFolder replaces the folder of a resident key. If f is nil, and the key has nothing else, it deletes the key.
+// CheckRoomForFolder returns the refusal that the CREATE of a resident key would get now for lack of room, or nil.
+func CheckRoomForFolder(v state.View, id state.KeyID) *Refusal {
+	old, _ := v.StoredKey(id)
+	next := state.StoredKey{ID: id}
+	if old != nil {
+		next = *old
+	}
+	next.Folder = &state.KeyFolder{}
+	if why := checkRoomForState(v, id, storedGrowth{}.add(v, old, &next)); why != nil {
+		return refuseWithReason(CodeExhausted, "key", id.Name(), *why)
+	}
+	return nil
+}
+
+// setFolder replaces the folder of a resident key. If f is nil, and the key has nothing else, the key keeps a folder on no disk, as
+// after [Machine.forgetDisk]. Deleting the key would end its stream, although the running call already has a cursor in this stream.
 func (m *Machine) setFolder(id state.KeyID, f *state.KeyFolder) {
 	old, _ := m.st.StoredKey(id)
 	next := new(*old)
-	if next.Folder = f; next.IsEmpty() {
+	if next.Folder = f; next.IsEmpty() && m.st.Has(feature.ReplacedFolders) {
+		next.Folder = &state.KeyFolder{}
+	} else if next.IsEmpty() {
 		next = nil
 	}
 	m.setStoredKey(id, next)

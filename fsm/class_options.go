@@ -191,7 +191,9 @@ func isMethodGone(s state.View, t *state.TaskRun) bool {
 // failIfMethodIsGone is called at each deadline of a queued task run. It reports whether it has failed the task run.
 func (m *Machine) failIfMethodIsGone(t *state.TaskRun) bool {
 	s := m.st
-	if !needsMethodCheck(s.View, t) || !isMethodGone(s.View, t) {
+	// Other deadlines, such as the end of a wait for a disk, can come before the first check.
+	isEarly := s.Now() < min(t.QueuedAt.Add(methodPatience), t.ScheduleBy) && s.Has(feature.FullMethodPatience)
+	if isEarly || !needsMethodCheck(s.View, t) || !isMethodGone(s.View, t) {
 		return false
 	}
 	m.endTaskRun(t, state.Failed, m.newEndReason(cause.NoMethod, s.MustVersion(t.Version).KeySpace, s.Task(t).Name))

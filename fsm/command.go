@@ -188,6 +188,7 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_ClaimResource](Traits{Needs: feature.Resources}, Command.GetClaimResource, (*Machine).claimResource),
 	newCommandInfo[*limpetv1.Command_ReportTraffic](Traits{Needs: feature.Ports}, Command.GetReportTraffic, (*Machine).reportTraffic),
 	newCommandInfo[*limpetv1.Command_ConfirmRemovedFolders](Traits{Needs: feature.Folders}, Command.GetConfirmRemovedFolders, (*Machine).confirmRemovedFolders),
+	newCommandInfo[*limpetv1.Command_ReportDiskSpace](Traits{Needs: feature.DiskSpace}, Command.GetReportDiskSpace, (*Machine).reportDiskSpace),
 	newCommandInfo[*limpetv1.Command_ForgetDisk](Traits{Needs: feature.Folders, Remembered: true}, Command.GetForgetDisk, (*Machine).forgetDisk),
 	newCommandInfo[*limpetv1.Command_UploadPayload](Traits{Needs: feature.Topics, Output: true}, Command.GetUploadPayload, (*Machine).uploadPayload),
 	newCommandInfo[*limpetv1.Command_ResetTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetResetTopic, (*Machine).resetTopic),

@@ -128,6 +128,7 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_RenewFence{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_PutFolder{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ConfirmRemovedFolders{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_ReportDiskSpace{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ClaimResource{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ReportTraffic{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ForgetDisk{}}, reserveNone, reserveNone},

@@ -114,7 +114,7 @@ const (
 	KeyLeft
 	// NoMethod means that workers serve the class of a call, but none of them has its method.
 	NoMethod
-	// NoRoom means that the worker of a call lacked the amount of its key, so that the call has not begun.
+	// NoRoom means that the worker of a call lacked the amount of its key or space for its folder, so that the call has not begun.
 	NoRoom
 )
 

@@ -362,6 +362,13 @@ var (
 	GuardedCalls = Feature{11, "calls that a ticket can't cancel"}
 	// KeyNotes stores a note with a key before the commit of its call.
 	KeyNotes = Feature{11, "notes of keys"}
+	// DiskSpace records the free space of workers' disks, and lets a worker with a full disk decline a key. It also records which
+	// workers find no folders with short paths.
+	DiskSpace = Feature{11, "reports of free space"}
+	// ReplacedFolders keeps a key that has only a folder while this folder is replaced, so that its cursors stay valid.
+	ReplacedFolders = Feature{11, "keys that outlast their folder"}
+	// FullMethodPatience keeps other deadlines of a call from shortening its wait for a worker with its method.
+	FullMethodPatience = Feature{11, "the full wait for a removed method"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

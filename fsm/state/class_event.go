@@ -89,9 +89,25 @@ func (v View) KeyCursorAt(id KeyID, at EventPosition) KeyCursor {
 	return KeyCursor{key, HashStream(at.Stream), at.Stream == "" || at.BeganWithEvent(), at.Index}
 }
 
+// streamOfFolder is the stream in the cursors of a key that has a folder, but no position yet. Such a cursor is open, because the
+// key's first commit names the stream. But it ends with the key.
+const streamOfFolder = "folder"
+
 // CursorOfState returns the cursor that belongs to the stored state of a key.
 func (v View) CursorOfState(id KeyID) KeyCursor {
+	if k, ok := v.StoredKey(id); ok {
+		return v.CursorOfStoredKey(k)
+	}
 	return v.KeyCursorAt(id, v.LastKeyEvent(id))
+}
+
+// CursorOfStoredKey is like [View.CursorOfState], for a key that can be parked.
+func (v View) CursorOfStoredKey(k *StoredKey) KeyCursor {
+	c := v.KeyCursorAt(k.ID, k.LastEvent)
+	if k.LastEvent.Stream == "" && k.Folder != nil {
+		c.stream = HashStream(streamOfFolder)
+	}
+	return c
 }
 
 // CursorForCall is like [View.CursorOfState] for the key of a run. The cursor is also right for the run's own events, if their
@@ -127,6 +143,7 @@ func (c KeyCursor) String() string {
 
 // Precedes reports whether the events after c lead to the cursor last, if they are still stored.
 func (c KeyCursor) Precedes(last KeyCursor) bool {
-	fitsAnyStream := c.isOpen && c.Index == 0
+	hasLostFolder := c.stream == HashStream(streamOfFolder) && last.stream == HashStream("")
+	fitsAnyStream := c.isOpen && c.Index == 0 && !hasLostFolder
 	return c.key == last.key && (fitsAnyStream || c.stream == last.stream) && c.Index <= last.Index
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -48,7 +49,7 @@ func (f *KeyFolder) Fields(c *codec.Codec) {
 	codec.Num(c, 6, &f.Wait)
 }
 
-// FolderOf returns the folder of a key, which can be nil. It returns nil if the key has none, or if its disk was forgotten.
+// FolderOf returns the folder of a key, which can be nil. It returns nil if the key has none, or if its folder or its disk was given up.
 func (v View) FolderOf(k *StoredKey) *KeyFolder {
 	if k == nil || k.Folder == nil {
 		return nil
@@ -227,6 +228,53 @@ func (v View) DiskHasWorker(t TenantID, id string) (has bool) {
 		return !has
 	})
 	return has
+}
+
+// DiskSpace is a worker's report about its disk. Each worker has its own, because two workers can see one disk differently, as with
+// a read-only mount. A common record would then change with each report.
+type DiskSpace struct {
+	FreeBytes, TotalBytes int64
+	Shortage              limpetv1.DiskSpace_Shortage
+	// FullFence is set during a shortage. Keys with a lower fence came to the worker before the cluster knew of the shortage.
+	FullFence  int64
+	ReportedAt Instant
+	// NeedsLongPaths is true for a worker of release 0.4.0, which measures nothing, and finds no folders with short paths.
+	NeedsLongPaths bool
+}
+
+// Fields implements codec.Object.
+func (x *DiskSpace) Fields(c *codec.Codec) {
+	codec.Num(c, 1, &x.FreeBytes)
+	codec.Num(c, 2, &x.TotalBytes)
+	codec.Num(c, 3, &x.Shortage)
+	codec.Num(c, 4, &x.FullFence)
+	codec.Num(c, 5, &x.ReportedAt)
+	codec.Flag(c, 6, &x.NeedsLongPaths)
+}
+
+// IsFull reports whether the disk has no room for new folders. It accepts a nil receiver.
+func (x *DiskSpace) IsFull() bool { return x != nil && x.Shortage != limpetv1.DiskSpace_NONE }
+
+func (x *DiskSpace) isMeasured() bool { return x != nil && !x.NeedsLongPaths }
+
+// SpaceOfDisk returns a measurement of a disk by a worker with a lease, or nil. It prefers a shortage, and then the latest report.
+func (v View) SpaceOfDisk(t TenantID, id string) (found *DiskSpace) {
+	v.eachWorkerOfDisk(t, id, func(w *Worker) bool {
+		if x := w.DiskSpace; x.isMeasured() && w.Lease.State != LeaseLost && (found == nil || x.IsFull() || x.ReportedAt > found.ReportedAt) {
+			found = x
+		}
+		return !found.IsFull()
+	})
+	return found
+}
+
+// IsDiskFull reports whether a worker's disk has no room for new folders. Without a measurement of its own, the other workers of
+// the disk decide.
+func (v View) IsDiskFull(w *Worker) bool {
+	if w.Disk == "" || w.DiskSpace.isMeasured() {
+		return w.DiskSpace.IsFull()
+	}
+	return v.SpaceOfDisk(w.Tenant, w.Disk).IsFull()
 }
 
 // deletedFolder is the cluster's permission to remove a folder. It doesn't name the key, which must leave no trace.

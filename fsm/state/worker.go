@@ -91,6 +91,8 @@ type Worker struct {
 	HasCompanion bool
 	// Disk is the ID of the directory in which the worker keeps folders, or empty. Since level 10.
 	Disk string
+	// DiskSpace is the latest report of the worker's process about its disk, or nil. Since level 11.
+	DiskSpace *DiskSpace
 
 	// DrainBy is the time at which a draining worker loses its lease even if it still holds task runs. It is 0 if the
 	// drain has no deadline.
@@ -189,6 +191,7 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Num(c, 41, &w.HandOverAt)
 	codec.Flag(c, 42, &w.HasCompanion)
 	codec.Str(c, 43, &w.Disk)
+	codec.Opt(c, 44, &w.DiskSpace)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused

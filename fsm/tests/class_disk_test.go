@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -123,7 +124,7 @@ func TestForgettingADisk(t *testing.T) {
 		{"includes parked keys", "park c/1\nlose one\nforget-disk a" + callOfFolder + "load c/1\n? gets r.a => two ..."},
 		{"lasts when it returns", "lose one\nforget-disk a\nattach one\n? folder c/1 => none\n? disk a => hard=0 ...\ndelete-key c/1\n? disk a => hard=0 soft=0 deleted=[] ..."},
 		{"replaces the instances of a worker that returns", callOfFolder + "complete r.a\nlose one\nforget-disk a\nattach one\ntrigger s c.a sticky=c/1\n? instance s.a => 3 new=true"},
-		{"works for one parked key", "park c/1\nforget-disk a c/1\n? place c/1 => none\n? disk a => hard=0 soft=0 deleted=[] ..."},
+		{"works for one parked key", "park c/1\nforget-disk a c/1\n? folder c/1 => none\n? disk a => hard=0 soft=0 deleted=[] ..."},
 		{"starts the running call of one key again", callOfFolder + "forget-disk a c/1\ncomplete r.a\n? r.a => ASSIGNED attempt=1..."},
 	})
 }
@@ -188,4 +189,74 @@ func TestCallThatHasWaitedForItsDiskIsReplayed(t *testing.T) {
 		{"and waits again", "replay r\n? why r.a => WAITING_FOR_DISK(...\nattach one\n? gets r.a => one ..."},
 		{"after its disk was forgotten", "forget-disk a\nreplay r\n? gets r.a => two ..."},
 	})
+}
+
+func TestWorkerWithAFullDiskDeclinesAKey(t *testing.T) {
+	const stays = "\n? result => ... false\n? first.a => RUNNING attempt=0..."
+	playWithRestores(t, firstLoad("hard"), []scenario{
+		{"that came before the report", "disk-space one BYTES\npause one" + diskWorker("two", "b", "hard") +
+			"folder first.a DECLINE\n? result => ... true\n? gets first.a => two ..."},
+		{"also after another report", "disk-space one BYTES\ndisk-space one INODES\nfolder first.a DECLINE\n? result => ... true"},
+		{"only once", "disk-space one BYTES\nfolder first.a DECLINE\n? first.a => ASSIGNED attempt=1...\ndisk-space one INODES\n" +
+			"folder first.a DECLINE\n? result => ... false\nfolder first.a CREATE x\n? folder c/1 => x on a ..."},
+		{"not without a report", "folder first.a DECLINE" + stays},
+		{"not after the shortage", "disk-space one BYTES\ndisk-space one NONE\nfolder first.a DECLINE" + stays},
+		{"not with a folder", "folder first.a CREATE x\ndisk-space one BYTES\nfolder first.a DECLINE" + stays},
+	})
+	playWithRestores(t, keyWithFolder("soft/40s")+"disk-space one BYTES"+callOfFolder, []scenario{
+		{"whose SOFT folder is gone", "? gets r.a => one ...\npause one\nfolder r.a DECLINE x\n? folder c/1 => none\n? gets r.a => two ..."},
+	})
+	playWithRestores(t, keyWithFolder("hard")+"disk-space one BYTES"+callOfFolder, []scenario{
+		{"never with a HARD folder", "? gets r.a => one ...\nfolder r.a DECLINE x\n? refusal => CONFLICT ...\nfolder r.a KEEP x\n? refusal => none"},
+	})
+}
+
+func TestOnlyNewsAboutDiskSpaceNeedALogEntry(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(firstLoad("hard"))
+	expect := func(want bool, measured *limpetv1.DiskSpace) {
+		t.Helper()
+		if got := fsm.IsDiskSpaceNews(p.m.Peek(), p.worker("one"), measured); got != want {
+			t.Errorf("%v is news: %t, want %t", measured, got, want)
+		}
+	}
+	expect(true, nil)
+	p.apply(reportDiskSpace(p.worker("one"), nil))
+	expect(false, nil)
+	expect(true, &limpetv1.DiskSpace{})
+	p.apply(reportDiskSpace(p.worker("one"), &limpetv1.DiskSpace{FreeBytes: 1000}))
+	expect(true, &limpetv1.DiskSpace{FreeBytes: 1000, Shortage: limpetv1.DiskSpace_QUOTA})
+	p.playText("sleep 59s")
+	expect(false, &limpetv1.DiskSpace{FreeBytes: 500})
+	p.playText("sleep 1s")
+	for free, want := range map[int64]bool{899: true, 900: false, 1100: false, 1101: true} {
+		expect(want, &limpetv1.DiskSpace{FreeBytes: free})
+	}
+}
+
+func TestWorkersOfOneDiskHaveTheirOwnMeasurements(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(firstLoad("hard") + diskWorker("two", "a", "hard") + diskWorker("old", "a", "hard") + diskWorker("other", "b", "hard"))
+	p.apply(reportDiskSpace(p.worker("old"), nil))
+	expect := func(script string, want ...string) {
+		t.Helper()
+		p.playText(script)
+		for _, name := range []string{"two", "old", "other"} {
+			if got := p.m.Peek().IsDiskFull(p.worker(name)); got != slices.Contains(want, name) {
+				t.Errorf("%s: the disk of %s is full: %t, want the opposite", script, name, got)
+			}
+		}
+	}
+	expect("disk-space one UNWRITABLE", "two", "old")
+	expect("disk-space two NONE", "old")
+	expect("lose one")
+}
+
+// The end of a wait for a disk is a deadline of the call too.
+func TestRemovedMethodHasItsFullWaitAtALostDisk(t *testing.T) {
+	checkDeadlines(t, []deadlineCase{{"after the wait for the disk", func(p *scenarioPlayer) time.Duration {
+		p.playText(firstLoad("soft/40s") + "folder first.a CREATE x\ncomplete first.a\nrelease-key c/1\nfree c/1" +
+			strings.Replace(diskWorker("two", "b", "soft/40s"), " c.a ", " ", 1) + "lose one\nsleep 39s" + callOfFolder)
+		return 2 * time.Second
+	}, "r.a", "QUEUED ...", "FAILED ..."}})
 }

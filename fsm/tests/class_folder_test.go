@@ -14,14 +14,16 @@ import (
 // playFolder plays the commands of scenarios about folders. It returns false for other verbs. A worker takes disk-id=ID, and its class
 // takes the words hard, soft/WAIT and expires/KEEP.
 //
-//	folder RUN.TASK KEEP|DROP|CREATE ID | folder RUN.TASK WAIT [HOLDER]   with the worker and the fence of the latest attempt
-//	removed DISK ID | forget-disk DISK [SPACE/KEY]
+//	folder RUN.TASK KEEP|DROP|CREATE|DECLINE ID | folder RUN.TASK WAIT [HOLDER]   with the worker and the fence of the latest attempt
+//	removed DISK ID | forget-disk DISK [SPACE/KEY] | disk-space WORKER SHORTAGE
 //	? folder SPACE/KEY | ? disk DISK | ? delay RUN.TASK
 func (p *scenarioPlayer) playFolder(verb string, args []string) bool {
 	p.t.Helper()
 	switch verb {
 	case "folder":
 		p.apply(p.putFolder(args[0], args[1], strings.Join(args[2:], " ")))
+	case "disk-space":
+		p.apply(reportDiskSpace(p.worker(args[0]), &limpetv1.DiskSpace{Shortage: limpetv1.DiskSpace_Shortage(limpetv1.DiskSpace_Shortage_value[args[1]])}))
 	case "removed":
 		p.apply(confirmRemovedFolders(args[0], args[1:]...))
 	case "forget-disk":
@@ -38,6 +40,12 @@ func (p *scenarioPlayer) putFolder(task, operation, text string) fsm.Command {
 	change := &limpetv1.FolderChange{Operation: limpetv1.FolderChange_Operation(limpetv1.FolderChange_Operation_value[operation]), FolderId: text, Holder: text}
 	return &limpetv1.Command{Kind: &limpetv1.Command_PutFolder{PutFolder: &limpetv1.PutFolder{
 		TenantId: testTenant, WorkerId: string(w.ID), Space: key.Space(), Key: key.Key(), Fence: t.Fence, Change: change, Token: w.Token, Incarnation: w.Incarnation,
+	}}}
+}
+
+func reportDiskSpace(w *state.Worker, measured *limpetv1.DiskSpace) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_ReportDiskSpace{ReportDiskSpace: &limpetv1.ReportDiskSpace{
+		TenantId: testTenant, WorkerId: string(w.ID), DiskSpace: measured, Token: w.Token, Incarnation: w.Incarnation,
 	}}}
 }
 
@@ -137,7 +145,7 @@ func TestLaterLoadOfAFolder(t *testing.T) {
 		{"raises the fence", "folder r.a KEEP x\n? folder c/1 => x on a fence=2 hard=false\n? disk a => hard=0 soft=1 ..."},
 		{"needs the current folder", "folder r.a KEEP y\n? refusal => CONFLICT ...\n? folder c/1 => x on a fence=1 ..."},
 		{"can't come from an earlier instance", "folder first.a DROP x\n? result => ... true\n? folder c/1 => x ...\n? r.a => ASSIGNED attempt=0..."},
-		{"gives up a missing folder", "folder r.a DROP x\n? place c/1 => none\n? disk a => hard=0 soft=0 deleted=[]..."},
+		{"gives up a missing folder", "folder r.a DROP x\n? folder c/1 => none\n? disk a => hard=0 soft=0 deleted=[]..."},
 		{"keeps the state without the folder", "commit r.a n=1\ntrigger s c.a sticky=c/1\nfolder s.a DROP x\n? state c/1 => n=1"},
 		{"ignores a late DROP", "folder r.a DROP x\nfolder r.a CREATE y\nfolder r.a DROP x\n? folder c/1 => y ..."},
 		{"takes the class's new options", "lose one" + diskWorker("three", "a", "hard") + "folder r.a KEEP x\n? disk a => hard=1 soft=0 ..."},
@@ -166,6 +174,36 @@ func TestEndOfAFolder(t *testing.T) {
 		{"not by an import without --replace", "import c/1 n=1\n? refusal => CONFLICT ..." + isKept},
 		{"not by the last timer of a shared method", call + "commit r.a timer:t=a/1s\nsleep 1s\nname-timer c/1 t tick\ncommit tick.a shared\n? timers c/1 =>" + isKept},
 	})
+}
+
+func TestCursorOfAKeyWithOnlyAFolder(t *testing.T) {
+	const call = "trigger r c.a sticky=c/1\n"
+	withoutCommit := firstLoad("soft/40s") + "folder first.a CREATE x\ncancel first\n"
+	afterCommit := firstLoad("soft/40s") + "folder first.a CREATE x\ncommit first.a\n"
+	for _, c := range []struct {
+		name, script string
+		isValid      bool
+	}{
+		{"ends with a deletion", "delete-key c/1", false},
+		{"ends with destroy", call + "commit r.a destroy", false},
+		{"outlasts a commit", call + "commit r.a n=1", true},
+		{"outlasts the loss of the folder", call + "folder r.a DROP x", true},
+		{"outlasts a new folder", call + "folder r.a DROP x\nfolder r.a CREATE y\ncommit r.a n=1", true},
+		{"outlasts forgetting the folder", "forget-disk a c/1", true},
+		{"ends with a deletion after the loss of the folder", call + "folder r.a DROP x\ndelete-key c/1", false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			for _, setup := range []string{withoutCommit, afterCommit} {
+				p := &scenarioPlayer{testCluster: newTestCluster(t)}
+				p.playText(setup)
+				before := p.m.Peek().CursorOfState(testKeyID("c/1"))
+				p.playText(c.script)
+				if after := p.m.Peek().CursorOfState(testKeyID("c/1")); before.Precedes(after) != c.isValid {
+					t.Errorf("the cursor %s leads to %s: %t, want the opposite, after:\n%s", before, after, !c.isValid, setup)
+				}
+			}
+		})
+	}
 }
 
 func TestNewsCountKeptAndNewFolders(t *testing.T) {

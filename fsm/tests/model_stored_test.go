@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // changeStoredKey imports or deletes a stored key. The model has no classes, so no call uses the key.
@@ -92,7 +93,9 @@ func (m *model) putRandomStep() {
 // changeRandomFolder sends a command about a folder or a resource. The model's workers have neither, so none changes anything.
 func (m *model) changeRandomFolder() {
 	isUnknown := func() modelAnswer { return refusedAnswer(fsm.CodeNotFound) }
-	switch m.draw(0, 3, "command") {
+	switch m.draw(0, 4, "command") {
+	case 4:
+		m.applyAndCompare(reportDiskSpace(&state.Worker{ID: state.WorkerID(m.nextID())}, nil), isUnknown, "an unknown worker reports its disk")
 	case 3:
 		claim := &limpetv1.ClaimResource{TenantId: testTenant, WorkerId: m.nextID(), Space: "stored", Key: "0", Amount: 1}
 		m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_ClaimResource{ClaimResource: claim}}, isUnknown, "an unknown worker claims an amount")

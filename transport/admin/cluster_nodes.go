@@ -55,6 +55,7 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 	}
 	if r.GetWithProblems() {
 		out.BackupMs = latestBackupMillis(v, tenant, st.Nodes)
+		addFullDisks(v, out)
 		if err := s.addProblems(ctx, tenant, out); err != nil {
 			return nil, err
 		}

@@ -68,7 +68,26 @@ func diskInfo(v state.View, tenant state.TenantID, id string) *limpetv1.DiskInfo
 	if out.GetWorkerCount() == 0 {
 		out.Status, out.LastWorker, out.LostMs = "lost", d.LastWorker, nanosToMillis(d.LostWall)
 	}
+	if x := v.SpaceOfDisk(tenant, id); x != nil {
+		if out.Space = (&limpetv1.DiskSpace{FreeBytes: x.FreeBytes, TotalBytes: x.TotalBytes, Shortage: x.Shortage}); x.IsFull() {
+			out.Status = "full"
+		}
+	}
 	return out
+}
+
+// addFullDisks adds the full disks of all tenants.
+func addFullDisks(v state.View, out *limpetv1.GetClusterStatusResponse) {
+	for _, t := range v.Tenants() {
+		for d := range v.Disks(t.ID, "") {
+			if !v.SpaceOfDisk(t.ID, d.ID).IsFull() {
+				continue
+			}
+			if out.FullDiskCount++; out.GetFullDiskCount() <= maxProblems {
+				out.FullDisks = append(out.FullDisks, &limpetv1.FullDisk{Tenant: t.Name, Disk: diskInfo(v, t.ID, d.ID)})
+			}
+		}
+	}
 }
 
 // keyFolderInfo returns nil if the key has no folder. The key must be resident in v.

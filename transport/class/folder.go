@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/host/cpubudget"
 	"github.com/limpet-dev/limpet/internal/text/input"
+	"github.com/limpet-dev/limpet/internal/text/naming"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -24,6 +25,9 @@ import (
 // A worker sets files aside and deletes them because of these answers. So each read first waits until this node is up to date,
 // and then takes its whole answer from one state. A node that is behind could otherwise call a new folder outdated, or report a
 // deletion that a restore has undone. For the same reason, a parked key that can't be read fails the whole call.
+//
+// A worker of release 0.4.0, which sends no measurement of its disk, would take a folder with a short path for a missing one. So a disk
+// with such a worker gets no short paths, and such a worker is never told about a short path on its disk.
 
 const (
 	// maxFoldersPerCheck limits each list in the request and the response of CheckFolders.
@@ -34,30 +38,70 @@ const (
 
 var diskIDPattern = regexp.MustCompile(`^[a-z0-9-]{1,64}$`)
 
-// GetFolder returns the record of the folder of a key that the calling worker holds.
+// GetFolder returns the record of the folder of a key that the calling worker holds. If the key has none, and its tenant has no
+// room for the record, the call fails, so that no load fills a folder in vain.
 func (s *Service) GetFolder(ctx context.Context, r *limpetv1.GetFolderRequest) (*limpetv1.GetFolderResponse, error) {
 	if err := checkFencedKey(r.GetKey()); err != nil {
 		return nil, err
 	}
-	if err := s.Cluster.WaitUpToDate(ctx); err != nil {
-		return nil, err
-	}
-	w, err := s.ownWorkerWithDisk(ctx, r.GetWorkerId())
+	w, err := s.acceptDiskSpace(ctx, r.GetWorkerId(), r.GetDiskSpace())
 	if err != nil {
 		return nil, err
 	}
 	id, view := state.NewKeyID(w.Tenant, r.GetKey().GetSpace(), r.GetKey().GetKey()), s.Cluster.Backend.View()
-	out := &limpetv1.GetFolderResponse{Home: view.FolderHome(w.Tenant)}
+	out := &limpetv1.GetFolderResponse{Home: view.FolderHome(w.Tenant), NeedsLongPath: needsLongPaths(view, w)}
 	if current, exists := view.Worker(w.ID); !exists || !fsm.HoldsKey(view, current, id, r.GetKey().GetFence()) {
 		// The worker stops its attempts without a report. The command queues them again, or they would wait for their timeouts.
 		out.IsStale = true
 		_, err := s.proposeFolderChange(ctx, w, r.GetKey(), &limpetv1.FolderChange{Operation: limpetv1.FolderChange_WAIT})
 		return out, err
 	}
-	if f := view.ResidentFolder(id); f != nil { // a key that a worker holds is never parked
+	switch f := view.ResidentFolder(id); { // a key that a worker holds is never parked
+	case f == nil:
+		if no := fsm.CheckRoomForFolder(view, id); no != nil {
+			return nil, no
+		}
+	case f.Disk == w.Disk && naming.HasShortPath(f.ID) && r.GetDiskSpace() == nil:
+		return nil, &fsm.Refusal{
+			Code: fsm.CodeConflict, Field: "key", Got: id.Name(), Want: "has a folder that a worker of release 0.4.0 can't find on its disk",
+			Hint: "upgrade the worker's library and its program limpet; the files are unchanged",
+		}
+	default:
 		out.FolderId, out.Disk, out.Fence, out.Hard = f.ID, f.Disk, f.Fence, f.IsHard
 	}
 	return out, nil
+}
+
+// needsLongPaths reports whether a worker of release 0.4.0 may use the disk of w.
+func needsLongPaths(view state.View, w *state.Worker) bool {
+	for other := range view.WorkersOfDisk(w.Tenant, w.Disk) {
+		if other.Lease.State != state.LeaseLost && other.DiskSpace != nil && other.DiskSpace.NeedsLongPaths {
+			return true
+		}
+	}
+	return !view.Has(feature.DiskSpace)
+}
+
+// acceptDiskSpace waits until this node is up to date, and returns the calling worker. It stores the worker's measurement, which
+// can be nil, if that is news.
+func (s *Service) acceptDiskSpace(ctx context.Context, workerID string, measured *limpetv1.DiskSpace) (*state.Worker, error) {
+	if err := checkDiskSpace(measured); err != nil {
+		return nil, err
+	}
+	if err := s.Cluster.WaitUpToDate(ctx); err != nil {
+		return nil, err
+	}
+	w, err := s.ownWorkerWithDisk(ctx, workerID)
+	if view := s.Cluster.Backend.View(); err != nil || !view.Has(feature.DiskSpace) || !fsm.IsDiskSpaceNews(view, w, measured) {
+		return w, err
+	}
+	by := request.Caller(ctx)
+	_, err = s.Cluster.Propose(ctx, "report the free space of a disk", &limpetv1.Command{Kind: &limpetv1.Command_ReportDiskSpace{
+		ReportDiskSpace: &limpetv1.ReportDiskSpace{
+			TenantId: string(w.Tenant), WorkerId: string(w.ID), DiskSpace: measured, Token: by.Token, Incarnation: by.Incarnation,
+		},
+	}})
+	return w, err
 }
 
 // PutFolder changes the record of the folder of a key that the calling worker holds.
@@ -69,7 +113,11 @@ func (s *Service) PutFolder(ctx context.Context, r *limpetv1.PutFolderRequest) (
 	if err != nil {
 		return nil, err
 	}
-	isStale, err := s.proposeFolderChange(ctx, w, r.GetKey(), r.GetChange())
+	change := r.GetChange()
+	if change.GetOperation() == limpetv1.FolderChange_DECLINE && !s.Cluster.Backend.View().Has(feature.DiskSpace) {
+		change.Operation = limpetv1.FolderChange_DROP
+	}
+	isStale, err := s.proposeFolderChange(ctx, w, r.GetKey(), change)
 	return &limpetv1.PutFolderResponse{IsStale: isStale}, err
 }
 
@@ -83,15 +131,12 @@ func (s *Service) proposeFolderChange(ctx context.Context, w *state.Worker, key 
 }
 
 // CheckFolders returns the folders that the calling worker's disk no longer needs. Each worker with a disk calls it every few
-// seconds. Without lists in the request, it reads nothing from the node's disk, and writes no log entry.
+// seconds. Without lists in the request, it reads nothing from the node's disk, and writes a log entry only for news about the space.
 func (s *Service) CheckFolders(ctx context.Context, r *limpetv1.CheckFoldersRequest) (*limpetv1.CheckFoldersResponse, error) {
 	if err := checkFolderLists(r); err != nil {
 		return nil, err
 	}
-	if err := s.Cluster.WaitUpToDate(ctx); err != nil {
-		return nil, err
-	}
-	w, err := s.ownWorkerWithDisk(ctx, r.GetWorkerId())
+	w, err := s.acceptDiskSpace(ctx, r.GetWorkerId(), r.GetDiskSpace())
 	if err != nil {
 		return nil, err
 	}
@@ -136,6 +181,9 @@ func listDeletedFolders(view state.View, w *state.Worker, r *limpetv1.CheckFolde
 		}
 	}
 	for id := range view.DeletedFolders(w.Tenant, w.Disk) {
+		if r.GetDiskSpace() == nil && naming.HasShortPath(id) { // the worker would confirm the removal, and leave the files
+			continue
+		}
 		if out.Deleted = append(out.Deleted, id); len(out.GetDeleted()) == maxFoldersPerCheck {
 			break
 		}
@@ -219,12 +267,24 @@ func checkFolderChange(c *limpetv1.FolderChange) error {
 	case limpetv1.FolderChange_KEEP, limpetv1.FolderChange_DROP, limpetv1.FolderChange_CREATE:
 		c.Holder = ""
 		return CheckDiskID("change.folder_id", c.GetFolderId())
+	case limpetv1.FolderChange_DECLINE:
+		if c.Holder = ""; c.GetFolderId() == "" {
+			return nil
+		}
+		return CheckDiskID("change.folder_id", c.GetFolderId())
 	case limpetv1.FolderChange_WAIT:
 		c.FolderId, c.Holder = "", input.Cut(input.Clean(c.GetHolder()), maxHolderBytes)
 		return nil
 	case limpetv1.FolderChange_OPERATION_UNSPECIFIED:
 	}
-	return input.Invalid("change.operation", c.GetOperation().String(), "must be KEEP, DROP, CREATE or WAIT", "")
+	return input.Invalid("change.operation", c.GetOperation().String(), "must be KEEP, DROP, CREATE, WAIT or DECLINE", "")
+}
+
+func checkDiskSpace(x *limpetv1.DiskSpace) error {
+	if _, isKnown := limpetv1.DiskSpace_Shortage_name[int32(x.GetShortage())]; !isKnown {
+		return input.Invalid("disk_space.shortage", x.GetShortage().String(), "must be NONE, BYTES, INODES, QUOTA, UNWRITABLE or REPLACED", "upgrade the nodes")
+	}
+	return cmp.Or(input.NotNegative("disk_space.free_bytes", x.GetFreeBytes()), input.NotNegative("disk_space.total_bytes", x.GetTotalBytes()))
 }
 
 func checkFolderLists(r *limpetv1.CheckFoldersRequest) error {

@@ -118,7 +118,7 @@ func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, ke
 	if k, err = values.Load(k); err != nil {
 		return nil, cursor, err
 	}
-	return DescribeStoredKey(view, k, true), view.KeyCursorAt(k.ID, k.LastEvent), nil
+	return DescribeStoredKey(view, k, true), view.CursorOfStoredKey(k), nil
 }
 
 // ListStoredKeys returns a page of the stored keys of a class. It includes all commits from before the call.

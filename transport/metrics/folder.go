@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// This file counts how often keys find their folders, and how many keys depend on a disk without a worker.
+// This file counts how often keys find their folders, how many keys depend on a disk without a worker, and the full disks.
 
 // folderCounters contains the counters of one class. Only a class with a folder has them.
 type folderCounters struct {
@@ -61,9 +61,9 @@ func (k *keyCounters) countFolderNews(n *fsm.News) {
 	}
 }
 
-// countKeysOnLostDisks counts the keys with a HARD folder on a disk that has had no worker for a minute. In a rolling deploy, some
-// disk lacks its worker for a shorter time at each moment.
-func (c *workloadStats) countKeysOnLostDisks(v state.View) {
+// countDisks counts the full disks, and the keys with a HARD folder on a disk that has had no worker for a minute. In a rolling deploy,
+// some disk lacks its worker for a shorter time at each moment.
+func (c *workloadStats) countDisks(v state.View) {
 	for _, t := range v.Tenants() {
 		if !c.includesTenant(t.ID) {
 			continue
@@ -71,6 +71,9 @@ func (c *workloadStats) countKeysOnLostDisks(v state.View) {
 		for d := range v.Disks(t.ID, "") {
 			if d.LostAt != 0 && v.Now().Sub(d.LostAt) >= time.Minute {
 				c.hardKeysOnLostDisks += d.HardKeys
+			}
+			if v.SpaceOfDisk(t.ID, d.ID).IsFull() {
+				c.fullDisks++
 			}
 		}
 	}

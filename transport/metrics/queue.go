@@ -80,6 +80,8 @@ type workloadStats struct {
 	lateness   map[string]time.Duration   // of timers, by the label of their class
 	// hardKeysOnLostDisks is the number of keys whose calls can't run until a worker starts with their disk.
 	hardKeysOnLostDisks int
+	// fullDisks is the number of workers' disks without room for new folders.
+	fullDisks int
 	// idleSlots is the number of free slots on active workers. waitingForPin is the number of task runs that wait for a slot
 	// on the worker to which their run is pinned HARD.
 	idleSlots, waitingForPin map[slotKey]int
@@ -110,7 +112,7 @@ func collectWorkloadStats(v state.View, tenant state.TenantID, due []*classstats
 	c.queueDueTimers(due, v.Wall())
 	c.countSlots(v)
 	c.countKeys(v)
-	c.countKeysOnLostDisks(v)
+	c.countDisks(v)
 	c.countRooms(v, due)
 	c.countLateness(due)
 	few := max(minReadsPerLine, maxObjectReads/max(1, v.Counts().Workers))

@@ -163,4 +163,5 @@ func (p metricSink) addKeys(c *workloadStats) {
 	}
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_sticky_keys", "Sticky keys that workers hold, by space.", "space", series...)
 	p.addGauge("limpet_hard_keys_on_lost_disks", "Keys whose HARD folder is on a disk that has had no worker for a minute.", float64(c.hardKeysOnLostDisks))
+	p.addGauge("limpet_full_worker_disks", "Disks of workers that have no room for new folders.", float64(c.fullDisks))
 }

@@ -117,8 +117,11 @@ type GetClusterStatusResponse struct {
 	FullestKeys []*KeyLimitUse `protobuf:"bytes,19,rep,name=fullest_keys,json=fullestKeys,proto3" json:"fullest_keys,omitempty"`
 	// True while calls that add stored state fail, because the disk of a node is nearly full.
 	IsDiskNearlyFull bool `protobuf:"varint,20,opt,name=is_disk_nearly_full,json=isDiskNearlyFull,proto3" json:"is_disk_nearly_full,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Up to 10 full disks of workers, and the number of all such disks. Only with with_problems.
+	FullDisks     []*FullDisk `protobuf:"bytes,21,rep,name=full_disks,json=fullDisks,proto3" json:"full_disks,omitempty"`
+	FullDiskCount int32       `protobuf:"varint,22,opt,name=full_disk_count,json=fullDiskCount,proto3" json:"full_disk_count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetClusterStatusResponse) Reset() {
@@ -282,6 +285,20 @@ func (x *GetClusterStatusResponse) GetIsDiskNearlyFull() bool {
 		return x.IsDiskNearlyFull
 	}
 	return false
+}
+
+func (x *GetClusterStatusResponse) GetFullDisks() []*FullDisk {
+	if x != nil {
+		return x.FullDisks
+	}
+	return nil
+}
+
+func (x *GetClusterStatusResponse) GetFullDiskCount() int32 {
+	if x != nil {
+		return x.FullDiskCount
+	}
+	return 0
 }
 
 // WorkflowProblem is a fault of a workflow that no caller notices.
@@ -8799,7 +8816,7 @@ func (x *ListDisksResponse) GetMore() bool {
 type DiskInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// live if one of its workers has a lease, otherwise lost.
+	// lost if none of its workers has a lease, full if one of them reports a shortage, and otherwise live.
 	Status string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
 	// Names of up to 20 of these workers, and their total number.
 	Workers     []string `protobuf:"bytes,3,rep,name=workers,proto3" json:"workers,omitempty"`
@@ -8810,8 +8827,11 @@ type DiskInfo struct {
 	// Number of folders of deleted keys that a worker of the disk has yet to remove.
 	DeletedFolders int64 `protobuf:"varint,7,opt,name=deleted_folders,json=deletedFolders,proto3" json:"deleted_folders,omitempty"`
 	// For a lost disk: the name of its last worker, and the time at which that worker lost its lease.
-	LastWorker    string `protobuf:"bytes,8,opt,name=last_worker,json=lastWorker,proto3" json:"last_worker,omitempty"`
-	LostMs        int64  `protobuf:"varint,9,opt,name=lost_ms,json=lostMs,proto3" json:"lost_ms,omitempty"`
+	LastWorker string `protobuf:"bytes,8,opt,name=last_worker,json=lastWorker,proto3" json:"last_worker,omitempty"`
+	LostMs     int64  `protobuf:"varint,9,opt,name=lost_ms,json=lostMs,proto3" json:"lost_ms,omitempty"`
+	// The worst measurement of its workers; not set if they have reported none. The free bytes can differ from the true number by a
+	// tenth, or be a minute old.
+	Space         *DiskSpace `protobuf:"bytes,10,opt,name=space,proto3" json:"space,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8909,6 +8929,67 @@ func (x *DiskInfo) GetLostMs() int64 {
 	return 0
 }
 
+func (x *DiskInfo) GetSpace() *DiskSpace {
+	if x != nil {
+		return x.Space
+	}
+	return nil
+}
+
+// FullDisk is a disk of workers that has no room for new folders.
+type FullDisk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the workers' tenant.
+	Tenant        string    `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Disk          *DiskInfo `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FullDisk) Reset() {
+	*x = FullDisk{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FullDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FullDisk) ProtoMessage() {}
+
+func (x *FullDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FullDisk.ProtoReflect.Descriptor instead.
+func (*FullDisk) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *FullDisk) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *FullDisk) GetDisk() *DiskInfo {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
 type ForgetDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The whole ID of the disk.
@@ -8921,7 +9002,7 @@ type ForgetDiskRequest struct {
 
 func (x *ForgetDiskRequest) Reset() {
 	*x = ForgetDiskRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8933,7 +9014,7 @@ func (x *ForgetDiskRequest) String() string {
 func (*ForgetDiskRequest) ProtoMessage() {}
 
 func (x *ForgetDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8946,7 +9027,7 @@ func (x *ForgetDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDiskRequest.ProtoReflect.Descriptor instead.
 func (*ForgetDiskRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ForgetDiskRequest) GetDisk() string {
@@ -8971,7 +9052,7 @@ type ForgetDiskResponse struct {
 
 func (x *ForgetDiskResponse) Reset() {
 	*x = ForgetDiskResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8983,7 +9064,7 @@ func (x *ForgetDiskResponse) String() string {
 func (*ForgetDiskResponse) ProtoMessage() {}
 
 func (x *ForgetDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8996,7 +9077,7 @@ func (x *ForgetDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDiskResponse.ProtoReflect.Descriptor instead.
 func (*ForgetDiskResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 type ListFiltersRequest struct {
@@ -9013,7 +9094,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9025,7 +9106,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9038,7 +9119,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -9073,7 +9154,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9085,7 +9166,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9098,7 +9179,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -9134,7 +9215,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9146,7 +9227,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9159,7 +9240,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -9217,7 +9298,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9229,7 +9310,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9242,7 +9323,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -9282,7 +9363,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9294,7 +9375,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9307,7 +9388,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -9327,7 +9408,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9339,7 +9420,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9352,7 +9433,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -9372,7 +9453,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9384,7 +9465,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9397,7 +9478,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -9417,7 +9498,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9429,7 +9510,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9442,7 +9523,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -9463,7 +9544,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9475,7 +9556,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9488,7 +9569,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -9528,7 +9609,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9540,7 +9621,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9553,7 +9634,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -9636,7 +9717,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9648,7 +9729,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9661,7 +9742,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -9757,7 +9838,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9769,7 +9850,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9782,7 +9863,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -9801,7 +9882,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9813,7 +9894,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9826,7 +9907,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -9846,7 +9927,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9858,7 +9939,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9871,7 +9952,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -9895,7 +9976,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9907,7 +9988,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9920,7 +10001,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -9955,7 +10036,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9967,7 +10048,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9980,7 +10061,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -10028,7 +10109,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10040,7 +10121,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10053,7 +10134,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -10158,7 +10239,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10170,7 +10251,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10183,7 +10264,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -10244,7 +10325,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10256,7 +10337,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10269,7 +10350,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -10291,7 +10372,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10303,7 +10384,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10316,7 +10397,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -10349,7 +10430,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10361,7 +10442,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10374,7 +10455,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -10394,7 +10475,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10406,7 +10487,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10419,7 +10500,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -10439,7 +10520,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10451,7 +10532,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10464,7 +10545,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -10486,7 +10567,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10498,7 +10579,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10511,7 +10592,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -10539,7 +10620,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10551,7 +10632,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10564,7 +10645,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -10599,7 +10680,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10611,7 +10692,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10624,7 +10705,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -10679,7 +10760,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10691,7 +10772,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10704,7 +10785,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -10731,7 +10812,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10743,7 +10824,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10756,7 +10837,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -10778,7 +10859,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10790,7 +10871,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10803,7 +10884,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -10831,7 +10912,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10843,7 +10924,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10856,7 +10937,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -10895,7 +10976,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10907,7 +10988,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10920,7 +11001,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -10991,7 +11072,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11003,7 +11084,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11016,7 +11097,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -11049,7 +11130,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11061,7 +11142,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11074,7 +11155,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -11093,7 +11174,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11105,7 +11186,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11118,7 +11199,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -11138,7 +11219,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11150,7 +11231,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11163,7 +11244,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -11184,7 +11265,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11196,7 +11277,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11209,7 +11290,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -11235,7 +11316,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11247,7 +11328,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11260,7 +11341,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -11280,7 +11361,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11292,7 +11373,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11305,7 +11386,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -11324,7 +11405,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11336,7 +11417,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11349,7 +11430,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -11380,7 +11461,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11392,7 +11473,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11405,7 +11486,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -11481,7 +11562,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11493,7 +11574,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11506,7 +11587,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -11555,7 +11636,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11567,7 +11648,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[148]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11580,7 +11661,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -11614,7 +11695,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11626,7 +11707,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[149]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11639,7 +11720,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -11691,7 +11772,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11703,7 +11784,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[150]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11716,7 +11797,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -11750,7 +11831,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11762,7 +11843,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[151]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11775,7 +11856,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -11794,7 +11875,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11806,7 +11887,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[152]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11819,7 +11900,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -11851,7 +11932,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11863,7 +11944,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[153]
+	mi := &file_limpet_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11876,7 +11957,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -11957,7 +12038,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11969,7 +12050,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[154]
+	mi := &file_limpet_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11982,7 +12063,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 type GetCallerResponse struct {
@@ -11999,7 +12080,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12011,7 +12092,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[155]
+	mi := &file_limpet_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12024,7 +12105,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -12063,7 +12144,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12075,7 +12156,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[156]
+	mi := &file_limpet_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12088,7 +12169,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 type ListTenantsResponse struct {
@@ -12101,7 +12182,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[157]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12113,7 +12194,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[157]
+	mi := &file_limpet_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12126,7 +12207,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -12167,7 +12248,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[158]
+	mi := &file_limpet_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12179,7 +12260,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[158]
+	mi := &file_limpet_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12192,7 +12273,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -12303,7 +12384,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[159]
+	mi := &file_limpet_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12315,7 +12396,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[159]
+	mi := &file_limpet_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12328,7 +12409,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -12354,7 +12435,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[160]
+	mi := &file_limpet_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12366,7 +12447,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[160]
+	mi := &file_limpet_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12379,7 +12460,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -12403,7 +12484,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[161]
+	mi := &file_limpet_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12415,7 +12496,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[161]
+	mi := &file_limpet_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12428,7 +12509,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -12461,7 +12542,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[162]
+	mi := &file_limpet_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12473,7 +12554,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[162]
+	mi := &file_limpet_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12486,7 +12567,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -12508,7 +12589,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[163]
+	mi := &file_limpet_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12520,7 +12601,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[163]
+	mi := &file_limpet_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12533,7 +12614,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -12560,7 +12641,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[164]
+	mi := &file_limpet_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12572,7 +12653,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[164]
+	mi := &file_limpet_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12585,7 +12666,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -12603,7 +12684,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[165]
+	mi := &file_limpet_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12615,7 +12696,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[165]
+	mi := &file_limpet_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12628,7 +12709,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 type SaveSnapshotResponse struct {
@@ -12642,7 +12723,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[166]
+	mi := &file_limpet_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12654,7 +12735,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[166]
+	mi := &file_limpet_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12667,7 +12748,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -12699,7 +12780,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[167]
+	mi := &file_limpet_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12711,7 +12792,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[167]
+	mi := &file_limpet_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12724,7 +12805,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -12778,7 +12859,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[168]
+	mi := &file_limpet_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12790,7 +12871,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[168]
+	mi := &file_limpet_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12803,7 +12884,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -12822,7 +12903,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[169]
+	mi := &file_limpet_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12834,7 +12915,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[169]
+	mi := &file_limpet_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12847,7 +12928,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -12871,7 +12952,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[170]
+	mi := &file_limpet_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12883,7 +12964,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[170]
+	mi := &file_limpet_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12896,7 +12977,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -12934,7 +13015,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[171]
+	mi := &file_limpet_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12946,7 +13027,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[171]
+	mi := &file_limpet_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12959,7 +13040,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -13004,7 +13085,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x14limpet/v1/port.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
 	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
-	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\x92\x05\n" +
+	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xee\x05\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -13028,7 +13109,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"storedKeys\x12\x1b\n" +
 	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\x129\n" +
 	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\x12-\n" +
-	"\x13is_disk_nearly_full\x18\x14 \x01(\bR\x10isDiskNearlyFull\"\x87\x02\n" +
+	"\x13is_disk_nearly_full\x18\x14 \x01(\bR\x10isDiskNearlyFull\x122\n" +
+	"\n" +
+	"full_disks\x18\x15 \x03(\v2\x13.limpet.v1.FullDiskR\tfullDisks\x12&\n" +
+	"\x0ffull_disk_count\x18\x16 \x01(\x05R\rfullDiskCount\"\x87\x02\n" +
 	"\x0fWorkflowProblem\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -13752,7 +13836,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\x05R\x05limit\"R\n" +
 	"\x11ListDisksResponse\x12)\n" +
 	"\x05disks\x18\x01 \x03(\v2\x13.limpet.v1.DiskInfoR\x05disks\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\x8c\x02\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xb8\x02\n" +
 	"\bDiskInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06status\x18\x02 \x01(\tR\x06status\x12\x18\n" +
@@ -13763,7 +13847,12 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0fdeleted_folders\x18\a \x01(\x03R\x0edeletedFolders\x12\x1f\n" +
 	"\vlast_worker\x18\b \x01(\tR\n" +
 	"lastWorker\x12\x17\n" +
-	"\alost_ms\x18\t \x01(\x03R\x06lostMs\"9\n" +
+	"\alost_ms\x18\t \x01(\x03R\x06lostMs\x12*\n" +
+	"\x05space\x18\n" +
+	" \x01(\v2\x14.limpet.v1.DiskSpaceR\x05space\"K\n" +
+	"\bFullDisk\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12'\n" +
+	"\x04disk\x18\x02 \x01(\v2\x13.limpet.v1.DiskInfoR\x04disk\"9\n" +
 	"\x11ForgetDiskRequest\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"\x14\n" +
@@ -14166,7 +14255,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 172)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 173)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -14273,378 +14362,383 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*ListDisksRequest)(nil),           // 102: limpet.v1.ListDisksRequest
 	(*ListDisksResponse)(nil),          // 103: limpet.v1.ListDisksResponse
 	(*DiskInfo)(nil),                   // 104: limpet.v1.DiskInfo
-	(*ForgetDiskRequest)(nil),          // 105: limpet.v1.ForgetDiskRequest
-	(*ForgetDiskResponse)(nil),         // 106: limpet.v1.ForgetDiskResponse
-	(*ListFiltersRequest)(nil),         // 107: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 108: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 109: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 110: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 111: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 112: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 113: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 114: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 115: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 116: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 117: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 118: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 119: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 120: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 121: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 122: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 123: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 124: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 125: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 126: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 127: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 128: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 129: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 130: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 131: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 132: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 133: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 134: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 135: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 136: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 137: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 138: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 139: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 140: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 141: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 142: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 143: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 144: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 145: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 146: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 147: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 148: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 149: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 150: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 151: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 152: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 153: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 154: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 155: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 156: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 157: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 158: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 159: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 160: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 161: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 162: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 163: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 164: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 165: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 166: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 167: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 168: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 169: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 170: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 171: limpet.v1.RestoreSnapshotResponse
-	(*KeyLimitUse)(nil),                // 172: limpet.v1.KeyLimitUse
-	(*DrainInfo)(nil),                  // 173: limpet.v1.DrainInfo
-	(*WorkerResource)(nil),             // 174: limpet.v1.WorkerResource
-	(*KeyResource)(nil),                // 175: limpet.v1.KeyResource
-	(WorkerMode)(0),                    // 176: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 177: limpet.v1.DrainKeys
-	(*RefusalCount)(nil),               // 178: limpet.v1.RefusalCount
-	(*RunPoint)(nil),                   // 179: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 180: limpet.v1.CallTimes
-	(*TrafficInfo)(nil),                // 181: limpet.v1.TrafficInfo
-	(*StoredKeyInfo)(nil),              // 182: limpet.v1.StoredKeyInfo
-	(*KeyEventInfo)(nil),               // 183: limpet.v1.KeyEventInfo
-	(*PortStatus)(nil),                 // 184: limpet.v1.PortStatus
-	(*ImportedKey)(nil),                // 185: limpet.v1.ImportedKey
-	(*ListPart)(nil),                   // 186: limpet.v1.ListPart
-	(*TenantLimits)(nil),               // 187: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 188: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 189: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 190: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 191: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 192: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 193: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 194: limpet.v1.GetClassRequest
-	(*ReadListRequest)(nil),            // 195: limpet.v1.ReadListRequest
-	(*ExplainRequest)(nil),             // 196: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 197: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 198: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 199: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 200: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 201: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 202: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 203: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 204: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 205: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 206: limpet.v1.GetClassResponse
-	(*ReadListResponse)(nil),           // 207: limpet.v1.ReadListResponse
-	(*Explanation)(nil),                // 208: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 209: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 210: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 211: limpet.v1.PlanRunResponse
+	(*FullDisk)(nil),                   // 105: limpet.v1.FullDisk
+	(*ForgetDiskRequest)(nil),          // 106: limpet.v1.ForgetDiskRequest
+	(*ForgetDiskResponse)(nil),         // 107: limpet.v1.ForgetDiskResponse
+	(*ListFiltersRequest)(nil),         // 108: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 109: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 110: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 111: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 112: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 113: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 114: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 115: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 116: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 117: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 118: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 119: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 120: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 121: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 122: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 123: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 124: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 125: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 126: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 127: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 128: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 129: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 130: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 131: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 132: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 133: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 134: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 135: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 136: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 137: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 138: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 139: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 140: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 141: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 142: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 143: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 144: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 145: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 146: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 147: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 148: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 149: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 150: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 151: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 152: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 153: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 154: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 155: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 156: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 157: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 158: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 159: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 160: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 161: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 162: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 163: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 164: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 165: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 166: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 167: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 168: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 169: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 170: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 171: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 172: limpet.v1.RestoreSnapshotResponse
+	(*KeyLimitUse)(nil),                // 173: limpet.v1.KeyLimitUse
+	(*DrainInfo)(nil),                  // 174: limpet.v1.DrainInfo
+	(*WorkerResource)(nil),             // 175: limpet.v1.WorkerResource
+	(*KeyResource)(nil),                // 176: limpet.v1.KeyResource
+	(WorkerMode)(0),                    // 177: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 178: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 179: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 180: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 181: limpet.v1.CallTimes
+	(*TrafficInfo)(nil),                // 182: limpet.v1.TrafficInfo
+	(*StoredKeyInfo)(nil),              // 183: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 184: limpet.v1.KeyEventInfo
+	(*PortStatus)(nil),                 // 185: limpet.v1.PortStatus
+	(*ImportedKey)(nil),                // 186: limpet.v1.ImportedKey
+	(*ListPart)(nil),                   // 187: limpet.v1.ListPart
+	(*DiskSpace)(nil),                  // 188: limpet.v1.DiskSpace
+	(*TenantLimits)(nil),               // 189: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 190: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 191: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 192: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 193: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 194: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 195: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 196: limpet.v1.GetClassRequest
+	(*ReadListRequest)(nil),            // 197: limpet.v1.ReadListRequest
+	(*ExplainRequest)(nil),             // 198: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 199: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 200: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 201: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 202: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 203: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 204: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 205: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 206: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 207: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 208: limpet.v1.GetClassResponse
+	(*ReadListResponse)(nil),           // 209: limpet.v1.ReadListResponse
+	(*Explanation)(nil),                // 210: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 211: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 212: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 213: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
-	172, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
-	5,   // 4: limpet.v1.NodeInfo.storage:type_name -> limpet.v1.NodeStorage
-	14,  // 5: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
-	17,  // 6: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	85,  // 7: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
-	14,  // 8: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	173, // 9: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	76,  // 10: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	104, // 11: limpet.v1.GetWorkerResponse.disk:type_name -> limpet.v1.DiskInfo
-	174, // 12: limpet.v1.GetWorkerResponse.resources:type_name -> limpet.v1.WorkerResource
-	175, // 13: limpet.v1.GetWorkerResponse.reserved_for:type_name -> limpet.v1.KeyResource
-	176, // 14: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	177, // 15: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	173, // 16: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	22,  // 17: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	26,  // 18: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	24,  // 19: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	25,  // 20: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	23,  // 21: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
-	22,  // 22: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 23: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 24: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	22,  // 25: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	37,  // 26: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	178, // 27: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
-	179, // 28: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	179, // 29: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
-	35,  // 30: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
-	43,  // 31: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
-	44,  // 32: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
-	44,  // 33: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
-	46,  // 34: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	47,  // 35: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	180, // 36: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
-	48,  // 37: limpet.v1.CallInfo.summary:type_name -> limpet.v1.CallSummary
-	49,  // 38: limpet.v1.CallSummary.step_names:type_name -> limpet.v1.StepCount
-	46,  // 39: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	76,  // 40: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	52,  // 41: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	62,  // 42: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
-	53,  // 43: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	46,  // 44: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	62,  // 45: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	67,  // 46: limpet.v1.ListHeldCallsResponse.calls:type_name -> limpet.v1.HeldCall
-	76,  // 47: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	83,  // 48: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	84,  // 49: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	85,  // 50: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	181, // 51: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
-	175, // 52: limpet.v1.StickyKeyInfo.resource:type_name -> limpet.v1.KeyResource
-	174, // 53: limpet.v1.WorkerKeySpace.resource:type_name -> limpet.v1.WorkerResource
-	83,  // 54: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	46,  // 55: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	87,  // 56: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	91,  // 57: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	182, // 58: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	172, // 59: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	183, // 60: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	90,  // 61: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
-	184, // 62: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
-	104, // 63: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
-	83,  // 64: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	185, // 65: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	186, // 66: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
-	104, // 67: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
-	109, // 68: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	109, // 69: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	109, // 70: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	116, // 71: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	116, // 72: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	116, // 73: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	123, // 74: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	123, // 75: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	123, // 76: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	123, // 77: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	132, // 78: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	132, // 79: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	137, // 80: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	137, // 81: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	137, // 82: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	137, // 83: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	146, // 84: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	153, // 85: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	153, // 86: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	158, // 87: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	187, // 88: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	187, // 89: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	158, // 90: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	187, // 91: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	158, // 92: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	158, // 93: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	167, // 94: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	167, // 95: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 96: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	6,   // 97: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	8,   // 98: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	10,  // 99: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	188, // 100: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	189, // 101: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	190, // 102: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	191, // 103: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	12,  // 104: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	15,  // 105: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	18,  // 106: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	20,  // 107: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	31,  // 108: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	33,  // 109: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	27,  // 110: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	29,  // 111: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	35,  // 112: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 113: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 114: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	39,  // 115: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	50,  // 116: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	50,  // 117: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	192, // 118: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	54,  // 119: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	56,  // 120: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	58,  // 121: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	41,  // 122: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	60,  // 123: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	63,  // 124: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
-	65,  // 125: limpet.v1.Admin.ListHeldCalls:input_type -> limpet.v1.ListHeldCallsRequest
-	68,  // 126: limpet.v1.Admin.SettleHeldCalls:input_type -> limpet.v1.SettleHeldCallsRequest
-	70,  // 127: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	72,  // 128: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	74,  // 129: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	77,  // 130: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	79,  // 131: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	81,  // 132: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	86,  // 133: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	94,  // 134: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	88,  // 135: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	92,  // 136: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	193, // 137: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	194, // 138: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	96,  // 139: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	195, // 140: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
-	98,  // 141: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
-	100, // 142: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	102, // 143: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
-	105, // 144: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
-	196, // 145: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	197, // 146: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	198, // 147: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	199, // 148: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	121, // 149: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	124, // 150: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	126, // 151: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	128, // 152: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	107, // 153: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	110, // 154: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	112, // 155: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	114, // 156: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	117, // 157: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	119, // 158: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	135, // 159: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	138, // 160: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	140, // 161: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	142, // 162: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	130, // 163: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	133, // 164: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	144, // 165: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	147, // 166: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	149, // 167: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	156, // 168: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	159, // 169: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	161, // 170: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	163, // 171: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	151, // 172: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	154, // 173: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	165, // 174: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	168, // 175: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	170, // 176: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 177: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	7,   // 178: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	9,   // 179: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	11,  // 180: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	200, // 181: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	201, // 182: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	202, // 183: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	203, // 184: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	13,  // 185: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	16,  // 186: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	19,  // 187: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	21,  // 188: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	32,  // 189: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	34,  // 190: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	28,  // 191: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	30,  // 192: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	45,  // 193: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 194: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	38,  // 195: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	40,  // 196: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	51,  // 197: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	51,  // 198: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	204, // 199: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	55,  // 200: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	57,  // 201: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	59,  // 202: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	42,  // 203: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	61,  // 204: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	64,  // 205: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
-	66,  // 206: limpet.v1.Admin.ListHeldCalls:output_type -> limpet.v1.ListHeldCallsResponse
-	69,  // 207: limpet.v1.Admin.SettleHeldCalls:output_type -> limpet.v1.SettleHeldCallsResponse
-	71,  // 208: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	73,  // 209: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	75,  // 210: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	78,  // 211: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	80,  // 212: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	82,  // 213: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	87,  // 214: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	95,  // 215: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	89,  // 216: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	93,  // 217: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	205, // 218: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	206, // 219: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	97,  // 220: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	207, // 221: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
-	99,  // 222: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
-	101, // 223: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	103, // 224: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
-	106, // 225: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
-	208, // 226: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	209, // 227: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	210, // 228: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	211, // 229: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	122, // 230: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	125, // 231: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	127, // 232: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	129, // 233: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	108, // 234: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	111, // 235: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	113, // 236: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	115, // 237: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	118, // 238: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	120, // 239: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	136, // 240: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	139, // 241: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	141, // 242: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	143, // 243: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	131, // 244: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	134, // 245: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	145, // 246: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	148, // 247: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	150, // 248: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	157, // 249: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	160, // 250: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	162, // 251: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	164, // 252: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	152, // 253: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	155, // 254: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	166, // 255: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	169, // 256: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	171, // 257: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	177, // [177:258] is the sub-list for method output_type
-	96,  // [96:177] is the sub-list for method input_type
-	96,  // [96:96] is the sub-list for extension type_name
-	96,  // [96:96] is the sub-list for extension extendee
-	0,   // [0:96] is the sub-list for field type_name
+	173, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
+	105, // 4: limpet.v1.GetClusterStatusResponse.full_disks:type_name -> limpet.v1.FullDisk
+	5,   // 5: limpet.v1.NodeInfo.storage:type_name -> limpet.v1.NodeStorage
+	14,  // 6: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
+	17,  // 7: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
+	85,  // 8: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	14,  // 9: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
+	174, // 10: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	76,  // 11: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	104, // 12: limpet.v1.GetWorkerResponse.disk:type_name -> limpet.v1.DiskInfo
+	175, // 13: limpet.v1.GetWorkerResponse.resources:type_name -> limpet.v1.WorkerResource
+	176, // 14: limpet.v1.GetWorkerResponse.reserved_for:type_name -> limpet.v1.KeyResource
+	177, // 15: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	178, // 16: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	174, // 17: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	22,  // 18: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	26,  // 19: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	24,  // 20: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	25,  // 21: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	23,  // 22: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
+	22,  // 23: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 24: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 25: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	22,  // 26: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	37,  // 27: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
+	179, // 28: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	180, // 29: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	180, // 30: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	35,  // 31: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
+	43,  // 32: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
+	44,  // 33: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
+	44,  // 34: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
+	46,  // 35: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	47,  // 36: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
+	181, // 37: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	48,  // 38: limpet.v1.CallInfo.summary:type_name -> limpet.v1.CallSummary
+	49,  // 39: limpet.v1.CallSummary.step_names:type_name -> limpet.v1.StepCount
+	46,  // 40: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	76,  // 41: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	52,  // 42: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	62,  // 43: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
+	53,  // 44: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	46,  // 45: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	62,  // 46: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	67,  // 47: limpet.v1.ListHeldCallsResponse.calls:type_name -> limpet.v1.HeldCall
+	76,  // 48: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	83,  // 49: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	84,  // 50: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	85,  // 51: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	182, // 52: limpet.v1.StickyKeyInfo.traffic:type_name -> limpet.v1.TrafficInfo
+	176, // 53: limpet.v1.StickyKeyInfo.resource:type_name -> limpet.v1.KeyResource
+	175, // 54: limpet.v1.WorkerKeySpace.resource:type_name -> limpet.v1.WorkerResource
+	83,  // 55: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	46,  // 56: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	87,  // 57: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	91,  // 58: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	183, // 59: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	173, // 60: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	184, // 61: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	90,  // 62: limpet.v1.DescribeKeyResponse.folder:type_name -> limpet.v1.KeyFolderInfo
+	185, // 63: limpet.v1.DescribeKeyResponse.ports:type_name -> limpet.v1.PortStatus
+	104, // 64: limpet.v1.KeyFolderInfo.disk:type_name -> limpet.v1.DiskInfo
+	83,  // 65: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	186, // 66: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	187, // 67: limpet.v1.UploadListPartRequest.part:type_name -> limpet.v1.ListPart
+	104, // 68: limpet.v1.ListDisksResponse.disks:type_name -> limpet.v1.DiskInfo
+	188, // 69: limpet.v1.DiskInfo.space:type_name -> limpet.v1.DiskSpace
+	104, // 70: limpet.v1.FullDisk.disk:type_name -> limpet.v1.DiskInfo
+	110, // 71: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	110, // 72: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	110, // 73: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	117, // 74: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	117, // 75: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	117, // 76: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	124, // 77: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	124, // 78: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	124, // 79: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	124, // 80: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	133, // 81: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	133, // 82: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	138, // 83: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	138, // 84: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	138, // 85: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	138, // 86: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	147, // 87: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	154, // 88: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	154, // 89: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	159, // 90: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	189, // 91: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	189, // 92: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	159, // 93: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	189, // 94: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	159, // 95: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	159, // 96: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	168, // 97: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	168, // 98: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 99: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	6,   // 100: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	8,   // 101: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	10,  // 102: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	190, // 103: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	191, // 104: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	192, // 105: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	193, // 106: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	12,  // 107: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	15,  // 108: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	18,  // 109: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	20,  // 110: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	31,  // 111: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	33,  // 112: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	27,  // 113: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	29,  // 114: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	35,  // 115: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 116: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 117: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	39,  // 118: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	50,  // 119: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	50,  // 120: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	194, // 121: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	54,  // 122: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	56,  // 123: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	58,  // 124: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	41,  // 125: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	60,  // 126: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	63,  // 127: limpet.v1.Admin.ForgetStep:input_type -> limpet.v1.ForgetStepRequest
+	65,  // 128: limpet.v1.Admin.ListHeldCalls:input_type -> limpet.v1.ListHeldCallsRequest
+	68,  // 129: limpet.v1.Admin.SettleHeldCalls:input_type -> limpet.v1.SettleHeldCallsRequest
+	70,  // 130: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	72,  // 131: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	74,  // 132: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	77,  // 133: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	79,  // 134: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	81,  // 135: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	86,  // 136: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	94,  // 137: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	88,  // 138: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	92,  // 139: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	195, // 140: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	196, // 141: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	96,  // 142: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	197, // 143: limpet.v1.Admin.ReadList:input_type -> limpet.v1.ReadListRequest
+	98,  // 144: limpet.v1.Admin.UploadListPart:input_type -> limpet.v1.UploadListPartRequest
+	100, // 145: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	102, // 146: limpet.v1.Admin.ListDisks:input_type -> limpet.v1.ListDisksRequest
+	106, // 147: limpet.v1.Admin.ForgetDisk:input_type -> limpet.v1.ForgetDiskRequest
+	198, // 148: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	199, // 149: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	200, // 150: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	201, // 151: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	122, // 152: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	125, // 153: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	127, // 154: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	129, // 155: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	108, // 156: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	111, // 157: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	113, // 158: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	115, // 159: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	118, // 160: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	120, // 161: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	136, // 162: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	139, // 163: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	141, // 164: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	143, // 165: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	131, // 166: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	134, // 167: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	145, // 168: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	148, // 169: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	150, // 170: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	157, // 171: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	160, // 172: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	162, // 173: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	164, // 174: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	152, // 175: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	155, // 176: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	166, // 177: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	169, // 178: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	171, // 179: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 180: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	7,   // 181: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	9,   // 182: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	11,  // 183: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	202, // 184: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	203, // 185: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	204, // 186: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	205, // 187: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	13,  // 188: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	16,  // 189: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	19,  // 190: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	21,  // 191: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	32,  // 192: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	34,  // 193: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	28,  // 194: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	30,  // 195: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	45,  // 196: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 197: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	38,  // 198: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	40,  // 199: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	51,  // 200: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	51,  // 201: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	206, // 202: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	55,  // 203: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	57,  // 204: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	59,  // 205: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	42,  // 206: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	61,  // 207: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	64,  // 208: limpet.v1.Admin.ForgetStep:output_type -> limpet.v1.ForgetStepResponse
+	66,  // 209: limpet.v1.Admin.ListHeldCalls:output_type -> limpet.v1.ListHeldCallsResponse
+	69,  // 210: limpet.v1.Admin.SettleHeldCalls:output_type -> limpet.v1.SettleHeldCallsResponse
+	71,  // 211: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	73,  // 212: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	75,  // 213: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	78,  // 214: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	80,  // 215: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	82,  // 216: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	87,  // 217: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	95,  // 218: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	89,  // 219: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	93,  // 220: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	207, // 221: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	208, // 222: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	97,  // 223: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	209, // 224: limpet.v1.Admin.ReadList:output_type -> limpet.v1.ReadListResponse
+	99,  // 225: limpet.v1.Admin.UploadListPart:output_type -> limpet.v1.UploadListPartResponse
+	101, // 226: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	103, // 227: limpet.v1.Admin.ListDisks:output_type -> limpet.v1.ListDisksResponse
+	107, // 228: limpet.v1.Admin.ForgetDisk:output_type -> limpet.v1.ForgetDiskResponse
+	210, // 229: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	211, // 230: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	212, // 231: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	213, // 232: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	123, // 233: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	126, // 234: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	128, // 235: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	130, // 236: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	109, // 237: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	112, // 238: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	114, // 239: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	116, // 240: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	119, // 241: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	121, // 242: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	137, // 243: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	140, // 244: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	142, // 245: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	144, // 246: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	132, // 247: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	135, // 248: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	146, // 249: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	149, // 250: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	151, // 251: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	158, // 252: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	161, // 253: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	163, // 254: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	165, // 255: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	153, // 256: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	156, // 257: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	167, // 258: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	170, // 259: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	172, // 260: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	180, // [180:261] is the sub-list for method output_type
+	99,  // [99:180] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -14661,14 +14755,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[31].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[127].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   172,
+			NumMessages:   173,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

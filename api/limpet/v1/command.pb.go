@@ -1050,6 +1050,7 @@ type Command struct {
 	//	*Command_PutFolder
 	//	*Command_ConfirmRemovedFolders
 	//	*Command_ForgetDisk
+	//	*Command_ReportDiskSpace
 	//	*Command_ReportTraffic
 	//	*Command_ClaimResource
 	//	*Command_PublishMessages
@@ -1778,6 +1779,15 @@ func (x *Command) GetForgetDisk() *ForgetDisk {
 	return nil
 }
 
+func (x *Command) GetReportDiskSpace() *ReportDiskSpace {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ReportDiskSpace); ok {
+			return x.ReportDiskSpace
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetReportTraffic() *ReportTraffic {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_ReportTraffic); ok {
@@ -2132,6 +2142,10 @@ type Command_ForgetDisk struct {
 	ForgetDisk *ForgetDisk `protobuf:"bytes,632,opt,name=forget_disk,json=forgetDisk,proto3,oneof"`
 }
 
+type Command_ReportDiskSpace struct {
+	ReportDiskSpace *ReportDiskSpace `protobuf:"bytes,633,opt,name=report_disk_space,json=reportDiskSpace,proto3,oneof"`
+}
+
 type Command_ReportTraffic struct {
 	ReportTraffic *ReportTraffic `protobuf:"bytes,640,opt,name=report_traffic,json=reportTraffic,proto3,oneof"`
 }
@@ -2303,6 +2317,8 @@ func (*Command_PutFolder) isCommand_Kind() {}
 func (*Command_ConfirmRemovedFolders) isCommand_Kind() {}
 
 func (*Command_ForgetDisk) isCommand_Kind() {}
+
+func (*Command_ReportDiskSpace) isCommand_Kind() {}
 
 func (*Command_ReportTraffic) isCommand_Kind() {}
 
@@ -10824,6 +10840,85 @@ func (x *ConfirmRemovedFolders) GetFolderIds() []string {
 	return nil
 }
 
+// ReportDiskSpace replaces a worker's measurement of its disk. Since level 11.
+type ReportDiskSpace struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	WorkerId string                 `protobuf:"bytes,2,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// Not set for a worker of release 0.4.0.
+	DiskSpace *DiskSpace `protobuf:"bytes,3,opt,name=disk_space,json=diskSpace,proto3" json:"disk_space,omitempty"`
+	// ID of the caller's token, and incarnation of the calling process.
+	Token         string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
+	Incarnation   string `protobuf:"bytes,5,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportDiskSpace) Reset() {
+	*x = ReportDiskSpace{}
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportDiskSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportDiskSpace) ProtoMessage() {}
+
+func (x *ReportDiskSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportDiskSpace.ProtoReflect.Descriptor instead.
+func (*ReportDiskSpace) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *ReportDiskSpace) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ReportDiskSpace) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *ReportDiskSpace) GetDiskSpace() *DiskSpace {
+	if x != nil {
+		return x.DiskSpace
+	}
+	return nil
+}
+
+func (x *ReportDiskSpace) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *ReportDiskSpace) GetIncarnation() string {
+	if x != nil {
+		return x.Incarnation
+	}
+	return ""
+}
+
 // ForgetDisk gives up all folders of a disk without workers, or the folder of one key. Since level 10.
 type ForgetDisk struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -10840,7 +10935,7 @@ type ForgetDisk struct {
 
 func (x *ForgetDisk) Reset() {
 	*x = ForgetDisk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10852,7 +10947,7 @@ func (x *ForgetDisk) String() string {
 func (*ForgetDisk) ProtoMessage() {}
 
 func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[99]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10865,7 +10960,7 @@ func (x *ForgetDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetDisk.ProtoReflect.Descriptor instead.
 func (*ForgetDisk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ForgetDisk) GetTenantId() string {
@@ -10925,7 +11020,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10937,7 +11032,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[100]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10950,7 +11045,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -11009,7 +11104,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11021,7 +11116,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[101]
+	mi := &file_limpet_v1_command_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11034,7 +11129,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -11097,7 +11192,7 @@ type UploadListPart struct {
 
 func (x *UploadListPart) Reset() {
 	*x = UploadListPart{}
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11109,7 +11204,7 @@ func (x *UploadListPart) String() string {
 func (*UploadListPart) ProtoMessage() {}
 
 func (x *UploadListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[102]
+	mi := &file_limpet_v1_command_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11122,7 +11217,7 @@ func (x *UploadListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadListPart.ProtoReflect.Descriptor instead.
 func (*UploadListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *UploadListPart) GetTenantId() string {
@@ -11156,7 +11251,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11168,7 +11263,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[103]
+	mi := &file_limpet_v1_command_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11181,7 +11276,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -11237,7 +11332,7 @@ type ParkKeys struct {
 
 func (x *ParkKeys) Reset() {
 	*x = ParkKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11249,7 +11344,7 @@ func (x *ParkKeys) String() string {
 func (*ParkKeys) ProtoMessage() {}
 
 func (x *ParkKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[104]
+	mi := &file_limpet_v1_command_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11262,7 +11357,7 @@ func (x *ParkKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
 func (*ParkKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ParkKeys) GetIds() []string {
@@ -11286,7 +11381,7 @@ type LoadKeys struct {
 
 func (x *LoadKeys) Reset() {
 	*x = LoadKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11298,7 +11393,7 @@ func (x *LoadKeys) String() string {
 func (*LoadKeys) ProtoMessage() {}
 
 func (x *LoadKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[105]
+	mi := &file_limpet_v1_command_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11311,7 +11406,7 @@ func (x *LoadKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
 func (*LoadKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *LoadKeys) GetIds() []string {
@@ -11349,7 +11444,7 @@ type HeadsRead struct {
 
 func (x *HeadsRead) Reset() {
 	*x = HeadsRead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11361,7 +11456,7 @@ func (x *HeadsRead) String() string {
 func (*HeadsRead) ProtoMessage() {}
 
 func (x *HeadsRead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[106]
+	mi := &file_limpet_v1_command_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11374,7 +11469,7 @@ func (x *HeadsRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
 func (*HeadsRead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *HeadsRead) GetEra() int64 {
@@ -11409,7 +11504,7 @@ type ParkedHead struct {
 
 func (x *ParkedHead) Reset() {
 	*x = ParkedHead{}
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11421,7 +11516,7 @@ func (x *ParkedHead) String() string {
 func (*ParkedHead) ProtoMessage() {}
 
 func (x *ParkedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[107]
+	mi := &file_limpet_v1_command_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11434,7 +11529,7 @@ func (x *ParkedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
 func (*ParkedHead) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ParkedHead) GetId() string {
@@ -11468,7 +11563,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[108]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11480,7 +11575,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[108]
+	mi := &file_limpet_v1_command_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11493,7 +11588,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -11549,7 +11644,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[109]
+	mi := &file_limpet_v1_command_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11561,7 +11656,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[109]
+	mi := &file_limpet_v1_command_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11574,7 +11669,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -11608,7 +11703,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[110]
+	mi := &file_limpet_v1_command_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11620,7 +11715,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[110]
+	mi := &file_limpet_v1_command_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11633,7 +11728,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -11687,7 +11782,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[111]
+	mi := &file_limpet_v1_command_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11699,7 +11794,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[111]
+	mi := &file_limpet_v1_command_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11712,7 +11807,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -11763,7 +11858,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[112]
+	mi := &file_limpet_v1_command_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11775,7 +11870,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[112]
+	mi := &file_limpet_v1_command_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11788,7 +11883,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -11828,7 +11923,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xa4(\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xef(\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -11924,7 +12019,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"put_folder\x18\xf6\x04 \x01(\v2\x14.limpet.v1.PutFolderH\x00R\tputFolder\x12[\n" +
 	"\x17confirm_removed_folders\x18\xf7\x04 \x01(\v2 .limpet.v1.ConfirmRemovedFoldersH\x00R\x15confirmRemovedFolders\x129\n" +
 	"\vforget_disk\x18\xf8\x04 \x01(\v2\x15.limpet.v1.ForgetDiskH\x00R\n" +
-	"forgetDisk\x12B\n" +
+	"forgetDisk\x12I\n" +
+	"\x11report_disk_space\x18\xf9\x04 \x01(\v2\x1a.limpet.v1.ReportDiskSpaceH\x00R\x0freportDiskSpace\x12B\n" +
 	"\x0ereport_traffic\x18\x80\x05 \x01(\v2\x18.limpet.v1.ReportTrafficH\x00R\rreportTraffic\x12B\n" +
 	"\x0eclaim_resource\x18\x8a\x05 \x01(\v2\x18.limpet.v1.ClaimResourceH\x00R\rclaimResource\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
@@ -12728,7 +12824,14 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1d\n" +
 	"\n" +
-	"folder_ids\x18\x03 \x03(\tR\tfolderIds\"\xa5\x01\n" +
+	"folder_ids\x18\x03 \x03(\tR\tfolderIds\"\xb8\x01\n" +
+	"\x0fReportDiskSpace\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
+	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x123\n" +
+	"\n" +
+	"disk_space\x18\x03 \x01(\v2\x14.limpet.v1.DiskSpaceR\tdiskSpace\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\tR\x05token\x12 \n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xa5\x01\n" +
 	"\n" +
 	"ForgetDisk\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x12\n" +
@@ -12897,7 +13000,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 114)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                 // 0: limpet.v1.Strategy
 	(ConditionKind)(0),            // 1: limpet.v1.ConditionKind
@@ -13014,30 +13117,32 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*ReportTraffic)(nil),         // 112: limpet.v1.ReportTraffic
 	(*KeyTraffic)(nil),            // 113: limpet.v1.KeyTraffic
 	(*ConfirmRemovedFolders)(nil), // 114: limpet.v1.ConfirmRemovedFolders
-	(*ForgetDisk)(nil),            // 115: limpet.v1.ForgetDisk
-	(*RenewFence)(nil),            // 116: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),      // 117: limpet.v1.ImportStoredKeys
-	(*UploadListPart)(nil),        // 118: limpet.v1.UploadListPart
-	(*DeleteStoredKeys)(nil),      // 119: limpet.v1.DeleteStoredKeys
-	(*ParkKeys)(nil),              // 120: limpet.v1.ParkKeys
-	(*LoadKeys)(nil),              // 121: limpet.v1.LoadKeys
-	(*HeadsRead)(nil),             // 122: limpet.v1.HeadsRead
-	(*ParkedHead)(nil),            // 123: limpet.v1.ParkedHead
-	(*PublishMessages)(nil),       // 124: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),          // 125: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),         // 126: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),            // 127: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),           // 128: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),          // 129: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),           // 130: limpet.v1.WorkerClass
-	(*Commit)(nil),                // 131: limpet.v1.Commit
-	(*CallTimes)(nil),             // 132: limpet.v1.CallTimes
-	(*MethodStep)(nil),            // 133: limpet.v1.MethodStep
-	(*LateStep)(nil),              // 134: limpet.v1.LateStep
-	(*StepName)(nil),              // 135: limpet.v1.StepName
-	(*FolderChange)(nil),          // 136: limpet.v1.FolderChange
-	(*ImportedKey)(nil),           // 137: limpet.v1.ImportedKey
-	(*ListPart)(nil),              // 138: limpet.v1.ListPart
+	(*ReportDiskSpace)(nil),       // 115: limpet.v1.ReportDiskSpace
+	(*ForgetDisk)(nil),            // 116: limpet.v1.ForgetDisk
+	(*RenewFence)(nil),            // 117: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),      // 118: limpet.v1.ImportStoredKeys
+	(*UploadListPart)(nil),        // 119: limpet.v1.UploadListPart
+	(*DeleteStoredKeys)(nil),      // 120: limpet.v1.DeleteStoredKeys
+	(*ParkKeys)(nil),              // 121: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),              // 122: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),             // 123: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),            // 124: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),       // 125: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),          // 126: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),         // 127: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),            // 128: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),           // 129: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),          // 130: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),           // 131: limpet.v1.WorkerClass
+	(*Commit)(nil),                // 132: limpet.v1.Commit
+	(*CallTimes)(nil),             // 133: limpet.v1.CallTimes
+	(*MethodStep)(nil),            // 134: limpet.v1.MethodStep
+	(*LateStep)(nil),              // 135: limpet.v1.LateStep
+	(*StepName)(nil),              // 136: limpet.v1.StepName
+	(*FolderChange)(nil),          // 137: limpet.v1.FolderChange
+	(*DiskSpace)(nil),             // 138: limpet.v1.DiskSpace
+	(*ImportedKey)(nil),           // 139: limpet.v1.ImportedKey
+	(*ListPart)(nil),              // 140: limpet.v1.ListPart
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	17,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -13106,110 +13211,112 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	102, // 63: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
 	103, // 64: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
 	104, // 65: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	116, // 66: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	117, // 67: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	119, // 68: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	120, // 69: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
-	121, // 70: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
-	118, // 71: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
+	117, // 66: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	118, // 67: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	120, // 68: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	121, // 69: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	122, // 70: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	119, // 71: limpet.v1.Command.upload_list_part:type_name -> limpet.v1.UploadListPart
 	111, // 72: limpet.v1.Command.put_folder:type_name -> limpet.v1.PutFolder
 	114, // 73: limpet.v1.Command.confirm_removed_folders:type_name -> limpet.v1.ConfirmRemovedFolders
-	115, // 74: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
-	112, // 75: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
-	105, // 76: limpet.v1.Command.claim_resource:type_name -> limpet.v1.ClaimResource
-	124, // 77: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	126, // 78: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	127, // 79: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	128, // 80: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	28,  // 81: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	22,  // 82: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	28,  // 83: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	32,  // 84: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	32,  // 85: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 86: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	46,  // 87: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	49,  // 88: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	50,  // 89: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	31,  // 90: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	129, // 91: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	43,  // 92: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	45,  // 93: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	47,  // 94: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	46,  // 95: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 96: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	33,  // 97: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 98: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 99: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 100: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 101: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	35,  // 102: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 103: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 104: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	42,  // 105: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 106: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 107: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 108: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	44,  // 109: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 110: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	43,  // 111: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 112: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	130, // 113: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	54,  // 114: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	54,  // 115: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	54,  // 116: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 117: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	54,  // 118: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	44,  // 119: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 120: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 121: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	62,  // 122: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	121, // 123: limpet.v1.TriggerRuns.load:type_name -> limpet.v1.LoadKeys
-	67,  // 124: limpet.v1.TriggerRuns.past:type_name -> limpet.v1.PastRuns
-	45,  // 125: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 126: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 127: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	64,  // 128: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	67,  // 129: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 130: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 131: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 132: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	68,  // 133: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 134: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	72,  // 135: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	74,  // 136: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 137: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	63,  // 138: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	131, // 139: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	132, // 140: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	132, // 141: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	89,  // 142: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	91,  // 143: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	94,  // 144: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	62,  // 145: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	54,  // 146: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	67,  // 147: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	133, // 148: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	134, // 149: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
-	135, // 150: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
-	135, // 151: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
-	67,  // 152: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
-	122, // 153: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
-	136, // 154: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
-	113, // 155: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
-	15,  // 156: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
-	122, // 157: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
-	137, // 158: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	122, // 159: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	138, // 160: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
-	122, // 161: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
-	122, // 162: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
-	123, // 163: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
-	125, // 164: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	165, // [165:165] is the sub-list for method output_type
-	165, // [165:165] is the sub-list for method input_type
-	165, // [165:165] is the sub-list for extension type_name
-	165, // [165:165] is the sub-list for extension extendee
-	0,   // [0:165] is the sub-list for field type_name
+	116, // 74: limpet.v1.Command.forget_disk:type_name -> limpet.v1.ForgetDisk
+	115, // 75: limpet.v1.Command.report_disk_space:type_name -> limpet.v1.ReportDiskSpace
+	112, // 76: limpet.v1.Command.report_traffic:type_name -> limpet.v1.ReportTraffic
+	105, // 77: limpet.v1.Command.claim_resource:type_name -> limpet.v1.ClaimResource
+	125, // 78: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	127, // 79: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	128, // 80: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	129, // 81: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	28,  // 82: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	22,  // 83: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	28,  // 84: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	32,  // 85: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	32,  // 86: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 87: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	46,  // 88: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	49,  // 89: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	50,  // 90: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	31,  // 91: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	130, // 92: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	43,  // 93: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	45,  // 94: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	47,  // 95: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	46,  // 96: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 97: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	33,  // 98: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 99: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 100: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 101: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 102: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	35,  // 103: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 104: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 105: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	42,  // 106: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 107: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 108: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 109: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	44,  // 110: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 111: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	43,  // 112: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 113: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	131, // 114: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	54,  // 115: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	54,  // 116: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	54,  // 117: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 118: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	54,  // 119: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	44,  // 120: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 121: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 122: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	62,  // 123: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	122, // 124: limpet.v1.TriggerRuns.load:type_name -> limpet.v1.LoadKeys
+	67,  // 125: limpet.v1.TriggerRuns.past:type_name -> limpet.v1.PastRuns
+	45,  // 126: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 127: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 128: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	64,  // 129: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	67,  // 130: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 131: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 132: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 133: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	68,  // 134: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 135: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	72,  // 136: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	74,  // 137: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 138: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	63,  // 139: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	132, // 140: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	133, // 141: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	133, // 142: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	89,  // 143: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	91,  // 144: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	94,  // 145: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	62,  // 146: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	54,  // 147: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	67,  // 148: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	134, // 149: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	135, // 150: limpet.v1.PutStep.late:type_name -> limpet.v1.LateStep
+	136, // 151: limpet.v1.MarkUnusedSteps.steps:type_name -> limpet.v1.StepName
+	136, // 152: limpet.v1.ForgetStep.step:type_name -> limpet.v1.StepName
+	67,  // 153: limpet.v1.ForgetStep.past:type_name -> limpet.v1.PastRuns
+	123, // 154: limpet.v1.ForgetStep.read:type_name -> limpet.v1.HeadsRead
+	137, // 155: limpet.v1.PutFolder.change:type_name -> limpet.v1.FolderChange
+	113, // 156: limpet.v1.ReportTraffic.keys:type_name -> limpet.v1.KeyTraffic
+	15,  // 157: limpet.v1.KeyTraffic.state:type_name -> limpet.v1.KeyTraffic.State
+	138, // 158: limpet.v1.ReportDiskSpace.disk_space:type_name -> limpet.v1.DiskSpace
+	123, // 159: limpet.v1.ForgetDisk.read:type_name -> limpet.v1.HeadsRead
+	139, // 160: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	123, // 161: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	140, // 162: limpet.v1.UploadListPart.part:type_name -> limpet.v1.ListPart
+	123, // 163: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	123, // 164: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	124, // 165: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	126, // 166: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	167, // [167:167] is the sub-list for method output_type
+	167, // [167:167] is the sub-list for method input_type
+	167, // [167:167] is the sub-list for extension type_name
+	167, // [167:167] is the sub-list for extension extendee
+	0,   // [0:167] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -13293,6 +13400,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_PutFolder)(nil),
 		(*Command_ConfirmRemovedFolders)(nil),
 		(*Command_ForgetDisk)(nil),
+		(*Command_ReportDiskSpace)(nil),
 		(*Command_ReportTraffic)(nil),
 		(*Command_ClaimResource)(nil),
 		(*Command_PublishMessages)(nil),
@@ -13317,7 +13425,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      16,
-			NumMessages:   113,
+			NumMessages:   114,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

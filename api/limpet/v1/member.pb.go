@@ -3926,9 +3926,11 @@ func (x *LoadItemsResponse) GetItems() []string {
 }
 
 type GetFolderRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
-	Key           *FencedKey             `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	Key      *FencedKey             `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// As in CheckFoldersRequest.
+	DiskSpace     *DiskSpace `protobuf:"bytes,3,opt,name=disk_space,json=diskSpace,proto3" json:"disk_space,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3977,6 +3979,13 @@ func (x *GetFolderRequest) GetKey() *FencedKey {
 	return nil
 }
 
+func (x *GetFolderRequest) GetDiskSpace() *DiskSpace {
+	if x != nil {
+		return x.DiskSpace
+	}
+	return nil
+}
+
 type GetFolderResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// True if the worker no longer holds the key with this fence. The attempts with this fence are over then: the worker must stop
@@ -3988,8 +3997,10 @@ type GetFolderResponse struct {
 	FolderId string `protobuf:"bytes,3,opt,name=folder_id,json=folderId,proto3" json:"folder_id,omitempty"`
 	Disk     string `protobuf:"bytes,4,opt,name=disk,proto3" json:"disk,omitempty"`
 	// The fence of the latest load. A copy of the folder with a lower fence has older files.
-	Fence         int64 `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"`
-	Hard          bool  `protobuf:"varint,6,opt,name=hard,proto3" json:"hard,omitempty"`
+	Fence int64 `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"`
+	Hard  bool  `protobuf:"varint,6,opt,name=hard,proto3" json:"hard,omitempty"`
+	// True if a new folder needs the long path of release 0.4.0, because a worker of that release may use the disk.
+	NeedsLongPath bool `protobuf:"varint,7,opt,name=needs_long_path,json=needsLongPath,proto3" json:"needs_long_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4062,6 +4073,13 @@ func (x *GetFolderResponse) GetFence() int64 {
 func (x *GetFolderResponse) GetHard() bool {
 	if x != nil {
 		return x.Hard
+	}
+	return false
+}
+
+func (x *GetFolderResponse) GetNeedsLongPath() bool {
+	if x != nil {
+		return x.NeedsLongPath
 	}
 	return false
 }
@@ -4288,7 +4306,9 @@ type CheckFoldersRequest struct {
 	// Up to 1,000 IDs from the field deleted of an earlier response. The disk no longer has these folders.
 	Removed []string `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// If it is set, the response lists the deleted keys with a higher fence. Since level 11.
-	DeletedAfter  *int64 `protobuf:"varint,5,opt,name=deleted_after,json=deletedAfter,proto3,oneof" json:"deleted_after,omitempty"`
+	DeletedAfter *int64 `protobuf:"varint,5,opt,name=deleted_after,json=deletedAfter,proto3,oneof" json:"deleted_after,omitempty"`
+	// The worker's latest measurement. Only a worker of release 0.4.0, which finds no folders with short paths, omits it.
+	DiskSpace     *DiskSpace `protobuf:"bytes,6,opt,name=disk_space,json=diskSpace,proto3" json:"disk_space,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4356,6 +4376,13 @@ func (x *CheckFoldersRequest) GetDeletedAfter() int64 {
 		return *x.DeletedAfter
 	}
 	return 0
+}
+
+func (x *CheckFoldersRequest) GetDiskSpace() *DiskSpace {
+	if x != nil {
+		return x.DiskSpace
+	}
+	return nil
 }
 
 type LocalFolder struct {
@@ -5325,17 +5352,20 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05limit\x18\a \x01(\x05R\x05limit\"D\n" +
 	"\x11LoadItemsResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12\x14\n" +
-	"\x05items\x18\x02 \x03(\tR\x05items\"W\n" +
+	"\x05items\x18\x02 \x03(\tR\x05items\"\x8c\x01\n" +
 	"\x10GetFolderRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12&\n" +
-	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\"\x9d\x01\n" +
+	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x123\n" +
+	"\n" +
+	"disk_space\x18\x03 \x01(\v2\x14.limpet.v1.DiskSpaceR\tdiskSpace\"\xc5\x01\n" +
 	"\x11GetFolderResponse\x12\x19\n" +
 	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\tR\x04home\x12\x1b\n" +
 	"\tfolder_id\x18\x03 \x01(\tR\bfolderId\x12\x12\n" +
 	"\x04disk\x18\x04 \x01(\tR\x04disk\x12\x14\n" +
 	"\x05fence\x18\x05 \x01(\x03R\x05fence\x12\x12\n" +
-	"\x04hard\x18\x06 \x01(\bR\x04hard\"\x88\x01\n" +
+	"\x04hard\x18\x06 \x01(\bR\x04hard\x12&\n" +
+	"\x0fneeds_long_path\x18\a \x01(\bR\rneedsLongPath\"\x88\x01\n" +
 	"\x10PutFolderRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12&\n" +
 	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x12/\n" +
@@ -5347,13 +5377,15 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\v2\x14.limpet.v1.FencedKeyR\x03key\x12\x16\n" +
 	"\x06amount\x18\x03 \x01(\x03R\x06amount\"2\n" +
 	"\x15ClaimResourceResponse\x12\x19\n" +
-	"\bis_stale\x18\x01 \x01(\bR\aisStale\"\xce\x01\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\"\x83\x02\n" +
 	"\x13CheckFoldersRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\tR\x04home\x120\n" +
 	"\afolders\x18\x03 \x03(\v2\x16.limpet.v1.LocalFolderR\afolders\x12\x18\n" +
 	"\aremoved\x18\x04 \x03(\tR\aremoved\x12(\n" +
-	"\rdeleted_after\x18\x05 \x01(\x03H\x00R\fdeletedAfter\x88\x01\x01B\x10\n" +
+	"\rdeleted_after\x18\x05 \x01(\x03H\x00R\fdeletedAfter\x88\x01\x01\x123\n" +
+	"\n" +
+	"disk_space\x18\x06 \x01(\v2\x14.limpet.v1.DiskSpaceR\tdiskSpaceB\x10\n" +
 	"\x0e_deleted_after\"R\n" +
 	"\vLocalFolder\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
@@ -5552,15 +5584,16 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*StepName)(nil),                  // 85: limpet.v1.StepName
 	(*StateField)(nil),                // 86: limpet.v1.StateField
 	(*ListInfo)(nil),                  // 87: limpet.v1.ListInfo
-	(*FolderChange)(nil),              // 88: limpet.v1.FolderChange
-	(*StoredKeyInfo)(nil),             // 89: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 90: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 91: limpet.v1.CreateTicketRequest
-	(*CreateUrlRequest)(nil),          // 92: limpet.v1.CreateUrlRequest
-	(*TunnelData)(nil),                // 93: limpet.v1.TunnelData
-	(*WatchKeyResponse)(nil),          // 94: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 95: limpet.v1.CreateTicketResponse
-	(*CreateUrlResponse)(nil),         // 96: limpet.v1.CreateUrlResponse
+	(*DiskSpace)(nil),                 // 88: limpet.v1.DiskSpace
+	(*FolderChange)(nil),              // 89: limpet.v1.FolderChange
+	(*StoredKeyInfo)(nil),             // 90: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 91: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 92: limpet.v1.CreateTicketRequest
+	(*CreateUrlRequest)(nil),          // 93: limpet.v1.CreateUrlRequest
+	(*TunnelData)(nil),                // 94: limpet.v1.TunnelData
+	(*WatchKeyResponse)(nil),          // 95: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 96: limpet.v1.CreateTicketResponse
+	(*CreateUrlResponse)(nil),         // 97: limpet.v1.CreateUrlResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
@@ -5594,92 +5627,94 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	86, // 28: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
 	87, // 29: limpet.v1.LoadStateResponse.lists:type_name -> limpet.v1.ListInfo
 	12, // 30: limpet.v1.GetFolderRequest.key:type_name -> limpet.v1.FencedKey
-	12, // 31: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
-	88, // 32: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
-	12, // 33: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
-	69, // 34: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
-	71, // 35: limpet.v1.CheckFoldersResponse.deleted_keys:type_name -> limpet.v1.DeletedKey
-	89, // 36: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	89, // 37: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 38: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 39: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 40: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	13, // 41: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	15, // 42: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	18, // 43: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	20, // 44: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	22, // 45: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 46: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	26, // 47: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	28, // 48: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	30, // 49: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
-	33, // 50: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	34, // 51: limpet.v1.Member.PutTexts:input_type -> limpet.v1.PutTextsRequest
-	37, // 52: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	41, // 53: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	43, // 54: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	45, // 55: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
-	47, // 56: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
-	49, // 57: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
-	51, // 58: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
-	54, // 59: limpet.v1.Member.GetMethod:input_type -> limpet.v1.GetMethodRequest
-	56, // 60: limpet.v1.Member.PutNote:input_type -> limpet.v1.PutNoteRequest
-	58, // 61: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	60, // 62: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
-	62, // 63: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
-	64, // 64: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
-	68, // 65: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
-	66, // 66: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
-	72, // 67: limpet.v1.Member.RequireLevel:input_type -> limpet.v1.RequireLevelRequest
-	74, // 68: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
-	76, // 69: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	78, // 70: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	90, // 71: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	91, // 72: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	92, // 73: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
-	93, // 74: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
-	2,  // 75: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 76: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 77: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	14, // 78: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	17, // 79: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	19, // 80: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	21, // 81: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	24, // 82: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 83: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	27, // 84: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	29, // 85: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 86: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
-	36, // 87: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	36, // 88: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
-	39, // 89: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	42, // 90: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	44, // 91: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	46, // 92: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
-	48, // 93: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
-	50, // 94: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
-	52, // 95: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
-	55, // 96: limpet.v1.Member.GetMethod:output_type -> limpet.v1.GetMethodResponse
-	57, // 97: limpet.v1.Member.PutNote:output_type -> limpet.v1.PutNoteResponse
-	59, // 98: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	61, // 99: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
-	63, // 100: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
-	65, // 101: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
-	70, // 102: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
-	67, // 103: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
-	73, // 104: limpet.v1.Member.RequireLevel:output_type -> limpet.v1.RequireLevelResponse
-	75, // 105: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
-	77, // 106: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	79, // 107: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	94, // 108: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	95, // 109: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	96, // 110: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
-	93, // 111: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
-	75, // [75:112] is the sub-list for method output_type
-	38, // [38:75] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	88, // 31: limpet.v1.GetFolderRequest.disk_space:type_name -> limpet.v1.DiskSpace
+	12, // 32: limpet.v1.PutFolderRequest.key:type_name -> limpet.v1.FencedKey
+	89, // 33: limpet.v1.PutFolderRequest.change:type_name -> limpet.v1.FolderChange
+	12, // 34: limpet.v1.ClaimResourceRequest.key:type_name -> limpet.v1.FencedKey
+	69, // 35: limpet.v1.CheckFoldersRequest.folders:type_name -> limpet.v1.LocalFolder
+	88, // 36: limpet.v1.CheckFoldersRequest.disk_space:type_name -> limpet.v1.DiskSpace
+	71, // 37: limpet.v1.CheckFoldersResponse.deleted_keys:type_name -> limpet.v1.DeletedKey
+	90, // 38: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	90, // 39: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 40: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 41: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 42: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	13, // 43: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	15, // 44: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	18, // 45: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	20, // 46: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	22, // 47: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 48: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	26, // 49: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	28, // 50: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	30, // 51: limpet.v1.Member.ListCalls:input_type -> limpet.v1.ListCallsRequest
+	33, // 52: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	34, // 53: limpet.v1.Member.PutTexts:input_type -> limpet.v1.PutTextsRequest
+	37, // 54: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	41, // 55: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	43, // 56: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	45, // 57: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	47, // 58: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	49, // 59: limpet.v1.Member.ReportUnusedSteps:input_type -> limpet.v1.ReportUnusedStepsRequest
+	51, // 60: limpet.v1.Member.LoadChildKeys:input_type -> limpet.v1.LoadChildKeysRequest
+	54, // 61: limpet.v1.Member.GetMethod:input_type -> limpet.v1.GetMethodRequest
+	56, // 62: limpet.v1.Member.PutNote:input_type -> limpet.v1.PutNoteRequest
+	58, // 63: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	60, // 64: limpet.v1.Member.LoadItems:input_type -> limpet.v1.LoadItemsRequest
+	62, // 65: limpet.v1.Member.GetFolder:input_type -> limpet.v1.GetFolderRequest
+	64, // 66: limpet.v1.Member.PutFolder:input_type -> limpet.v1.PutFolderRequest
+	68, // 67: limpet.v1.Member.CheckFolders:input_type -> limpet.v1.CheckFoldersRequest
+	66, // 68: limpet.v1.Member.ClaimResource:input_type -> limpet.v1.ClaimResourceRequest
+	72, // 69: limpet.v1.Member.RequireLevel:input_type -> limpet.v1.RequireLevelRequest
+	74, // 70: limpet.v1.Member.ReadList:input_type -> limpet.v1.ReadListRequest
+	76, // 71: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	78, // 72: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	91, // 73: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	92, // 74: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	93, // 75: limpet.v1.Member.CreateUrl:input_type -> limpet.v1.CreateUrlRequest
+	94, // 76: limpet.v1.Member.OpenTunnel:input_type -> limpet.v1.TunnelData
+	2,  // 77: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 78: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 79: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	14, // 80: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	17, // 81: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	19, // 82: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	21, // 83: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	24, // 84: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 85: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	27, // 86: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	29, // 87: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 88: limpet.v1.Member.ListCalls:output_type -> limpet.v1.ListCallsResponse
+	36, // 89: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	36, // 90: limpet.v1.Member.PutTexts:output_type -> limpet.v1.PutTextResponse
+	39, // 91: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	42, // 92: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	44, // 93: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	46, // 94: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	48, // 95: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	50, // 96: limpet.v1.Member.ReportUnusedSteps:output_type -> limpet.v1.ReportUnusedStepsResponse
+	52, // 97: limpet.v1.Member.LoadChildKeys:output_type -> limpet.v1.LoadChildKeysResponse
+	55, // 98: limpet.v1.Member.GetMethod:output_type -> limpet.v1.GetMethodResponse
+	57, // 99: limpet.v1.Member.PutNote:output_type -> limpet.v1.PutNoteResponse
+	59, // 100: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	61, // 101: limpet.v1.Member.LoadItems:output_type -> limpet.v1.LoadItemsResponse
+	63, // 102: limpet.v1.Member.GetFolder:output_type -> limpet.v1.GetFolderResponse
+	65, // 103: limpet.v1.Member.PutFolder:output_type -> limpet.v1.PutFolderResponse
+	70, // 104: limpet.v1.Member.CheckFolders:output_type -> limpet.v1.CheckFoldersResponse
+	67, // 105: limpet.v1.Member.ClaimResource:output_type -> limpet.v1.ClaimResourceResponse
+	73, // 106: limpet.v1.Member.RequireLevel:output_type -> limpet.v1.RequireLevelResponse
+	75, // 107: limpet.v1.Member.ReadList:output_type -> limpet.v1.ReadListResponse
+	77, // 108: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	79, // 109: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	95, // 110: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	96, // 111: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	97, // 112: limpet.v1.Member.CreateUrl:output_type -> limpet.v1.CreateUrlResponse
+	94, // 113: limpet.v1.Member.OpenTunnel:output_type -> limpet.v1.TunnelData
+	77, // [77:114] is the sub-list for method output_type
+	40, // [40:77] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }

@@ -35,6 +35,9 @@ const (
 	FolderChange_CREATE FolderChange_Operation = 3
 	// The worker waits for the folder's lock. If holder is empty, it has stopped waiting.
 	FolderChange_WAIT FolderChange_Operation = 4
+	// The key needs a new folder, but the worker's disk is full. If folder_id is set, the worker gives this SOFT folder up, as with
+	// DROP. The cluster can take the key away, and otherwise the worker tries to make the folder. Since level 11.
+	FolderChange_DECLINE FolderChange_Operation = 5
 )
 
 // Enum value maps for FolderChange_Operation.
@@ -45,6 +48,7 @@ var (
 		2: "DROP",
 		3: "CREATE",
 		4: "WAIT",
+		5: "DECLINE",
 	}
 	FolderChange_Operation_value = map[string]int32{
 		"OPERATION_UNSPECIFIED": 0,
@@ -52,6 +56,7 @@ var (
 		"DROP":                  2,
 		"CREATE":                3,
 		"WAIT":                  4,
+		"DECLINE":               5,
 	}
 )
 
@@ -80,6 +85,70 @@ func (x FolderChange_Operation) Number() protoreflect.EnumNumber {
 // Deprecated: Use FolderChange_Operation.Descriptor instead.
 func (FolderChange_Operation) EnumDescriptor() ([]byte, []int) {
 	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{7, 0}
+}
+
+type DiskSpace_Shortage int32
+
+const (
+	// The disk isn't full.
+	DiskSpace_NONE DiskSpace_Shortage = 0
+	// Few bytes are free. Blocks that are reserved for root don't count as free.
+	DiskSpace_BYTES DiskSpace_Shortage = 1
+	// Few more files can be created.
+	DiskSpace_INODES DiskSpace_Shortage = 2
+	// The file system shows free space, but refuses a write for lack of space.
+	DiskSpace_QUOTA DiskSpace_Shortage = 3
+	// The file system is read-only, or refuses writes for another reason.
+	DiskSpace_UNWRITABLE DiskSpace_Shortage = 4
+	// The worker's directory has the ID of another disk by now.
+	DiskSpace_REPLACED DiskSpace_Shortage = 5
+)
+
+// Enum value maps for DiskSpace_Shortage.
+var (
+	DiskSpace_Shortage_name = map[int32]string{
+		0: "NONE",
+		1: "BYTES",
+		2: "INODES",
+		3: "QUOTA",
+		4: "UNWRITABLE",
+		5: "REPLACED",
+	}
+	DiskSpace_Shortage_value = map[string]int32{
+		"NONE":       0,
+		"BYTES":      1,
+		"INODES":     2,
+		"QUOTA":      3,
+		"UNWRITABLE": 4,
+		"REPLACED":   5,
+	}
+)
+
+func (x DiskSpace_Shortage) Enum() *DiskSpace_Shortage {
+	p := new(DiskSpace_Shortage)
+	*p = x
+	return p
+}
+
+func (x DiskSpace_Shortage) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DiskSpace_Shortage) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_stored_proto_enumTypes[1].Descriptor()
+}
+
+func (DiskSpace_Shortage) Type() protoreflect.EnumType {
+	return &file_limpet_v1_stored_proto_enumTypes[1]
+}
+
+func (x DiskSpace_Shortage) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DiskSpace_Shortage.Descriptor instead.
+func (DiskSpace_Shortage) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8, 0}
 }
 
 type FieldChange_Operation int32
@@ -131,11 +200,11 @@ func (x FieldChange_Operation) String() string {
 }
 
 func (FieldChange_Operation) Descriptor() protoreflect.EnumDescriptor {
-	return file_limpet_v1_stored_proto_enumTypes[1].Descriptor()
+	return file_limpet_v1_stored_proto_enumTypes[2].Descriptor()
 }
 
 func (FieldChange_Operation) Type() protoreflect.EnumType {
-	return &file_limpet_v1_stored_proto_enumTypes[1]
+	return &file_limpet_v1_stored_proto_enumTypes[2]
 }
 
 func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
@@ -144,7 +213,7 @@ func (x FieldChange_Operation) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FieldChange_Operation.Descriptor instead.
 func (FieldChange_Operation) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10, 0}
 }
 
 type MethodStep_Status int32
@@ -210,11 +279,11 @@ func (x MethodStep_Status) String() string {
 }
 
 func (MethodStep_Status) Descriptor() protoreflect.EnumDescriptor {
-	return file_limpet_v1_stored_proto_enumTypes[2].Descriptor()
+	return file_limpet_v1_stored_proto_enumTypes[3].Descriptor()
 }
 
 func (MethodStep_Status) Type() protoreflect.EnumType {
-	return &file_limpet_v1_stored_proto_enumTypes[2]
+	return &file_limpet_v1_stored_proto_enumTypes[3]
 }
 
 func (x MethodStep_Status) Number() protoreflect.EnumNumber {
@@ -223,7 +292,7 @@ func (x MethodStep_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodStep_Status.Descriptor instead.
 func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19, 0}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20, 0}
 }
 
 // ClassOptions contains the options of a class that the cluster acts on.
@@ -775,6 +844,69 @@ func (x *FolderChange) GetHolder() string {
 	return ""
 }
 
+// DiskSpace is a worker's measurement of its disk.
+type DiskSpace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Both are 0 if the file system reports no size.
+	FreeBytes  int64 `protobuf:"varint,1,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	TotalBytes int64 `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	// Why the disk has no room for new folders.
+	Shortage      DiskSpace_Shortage `protobuf:"varint,3,opt,name=shortage,proto3,enum=limpet.v1.DiskSpace_Shortage" json:"shortage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskSpace) Reset() {
+	*x = DiskSpace{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskSpace) ProtoMessage() {}
+
+func (x *DiskSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskSpace.ProtoReflect.Descriptor instead.
+func (*DiskSpace) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DiskSpace) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *DiskSpace) GetTotalBytes() int64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *DiskSpace) GetShortage() DiskSpace_Shortage {
+	if x != nil {
+		return x.Shortage
+	}
+	return DiskSpace_NONE
+}
+
 // Commit contains what a call changes. All of it takes effect together with the result, or nothing.
 type Commit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -805,7 +937,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -817,7 +949,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[8]
+	mi := &file_limpet_v1_stored_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -830,7 +962,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Commit) GetBaseVersion() string {
@@ -922,7 +1054,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -934,7 +1066,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[9]
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,7 +1079,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FieldChange) GetName() string {
@@ -1008,7 +1140,7 @@ type ListCut struct {
 
 func (x *ListCut) Reset() {
 	*x = ListCut{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1152,7 @@ func (x *ListCut) String() string {
 func (*ListCut) ProtoMessage() {}
 
 func (x *ListCut) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1165,7 @@ func (x *ListCut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCut.ProtoReflect.Descriptor instead.
 func (*ListCut) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListCut) GetListSum() uint64 {
@@ -1084,7 +1216,7 @@ type TimerSetting struct {
 
 func (x *TimerSetting) Reset() {
 	*x = TimerSetting{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1228,7 @@ func (x *TimerSetting) String() string {
 func (*TimerSetting) ProtoMessage() {}
 
 func (x *TimerSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[11]
+	mi := &file_limpet_v1_stored_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1241,7 @@ func (x *TimerSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerSetting.ProtoReflect.Descriptor instead.
 func (*TimerSetting) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TimerSetting) GetName() string {
@@ -1189,7 +1321,7 @@ type StoredKeyInfo struct {
 
 func (x *StoredKeyInfo) Reset() {
 	*x = StoredKeyInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1333,7 @@ func (x *StoredKeyInfo) String() string {
 func (*StoredKeyInfo) ProtoMessage() {}
 
 func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[12]
+	mi := &file_limpet_v1_stored_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1346,7 @@ func (x *StoredKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredKeyInfo.ProtoReflect.Descriptor instead.
 func (*StoredKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StoredKeyInfo) GetSpace() string {
@@ -1304,7 +1436,7 @@ type ListInfo struct {
 
 func (x *ListInfo) Reset() {
 	*x = ListInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1448,7 @@ func (x *ListInfo) String() string {
 func (*ListInfo) ProtoMessage() {}
 
 func (x *ListInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[13]
+	mi := &file_limpet_v1_stored_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1461,7 @@ func (x *ListInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInfo.ProtoReflect.Descriptor instead.
 func (*ListInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListInfo) GetName() string {
@@ -1380,7 +1512,7 @@ type UploadPart struct {
 
 func (x *UploadPart) Reset() {
 	*x = UploadPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1524,7 @@ func (x *UploadPart) String() string {
 func (*UploadPart) ProtoMessage() {}
 
 func (x *UploadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[14]
+	mi := &file_limpet_v1_stored_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1537,7 @@ func (x *UploadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPart.ProtoReflect.Descriptor instead.
 func (*UploadPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UploadPart) GetId() string {
@@ -1438,7 +1570,7 @@ type ListPart struct {
 
 func (x *ListPart) Reset() {
 	*x = ListPart{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1450,7 +1582,7 @@ func (x *ListPart) String() string {
 func (*ListPart) ProtoMessage() {}
 
 func (x *ListPart) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[15]
+	mi := &file_limpet_v1_stored_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1463,7 +1595,7 @@ func (x *ListPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPart.ProtoReflect.Descriptor instead.
 func (*ListPart) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListPart) GetSpace() string {
@@ -1513,7 +1645,7 @@ type StateField struct {
 
 func (x *StateField) Reset() {
 	*x = StateField{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1525,7 +1657,7 @@ func (x *StateField) String() string {
 func (*StateField) ProtoMessage() {}
 
 func (x *StateField) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[16]
+	mi := &file_limpet_v1_stored_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1538,7 +1670,7 @@ func (x *StateField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateField.ProtoReflect.Descriptor instead.
 func (*StateField) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StateField) GetName() string {
@@ -1585,7 +1717,7 @@ type TimerInfo struct {
 
 func (x *TimerInfo) Reset() {
 	*x = TimerInfo{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1729,7 @@ func (x *TimerInfo) String() string {
 func (*TimerInfo) ProtoMessage() {}
 
 func (x *TimerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[17]
+	mi := &file_limpet_v1_stored_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1742,7 @@ func (x *TimerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimerInfo.ProtoReflect.Descriptor instead.
 func (*TimerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TimerInfo) GetName() string {
@@ -1716,7 +1848,7 @@ type ImportedKey struct {
 
 func (x *ImportedKey) Reset() {
 	*x = ImportedKey{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1860,7 @@ func (x *ImportedKey) String() string {
 func (*ImportedKey) ProtoMessage() {}
 
 func (x *ImportedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[18]
+	mi := &file_limpet_v1_stored_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1873,7 @@ func (x *ImportedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedKey.ProtoReflect.Descriptor instead.
 func (*ImportedKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ImportedKey) GetSpace() string {
@@ -1820,7 +1952,7 @@ type MethodStep struct {
 
 func (x *MethodStep) Reset() {
 	*x = MethodStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +1964,7 @@ func (x *MethodStep) String() string {
 func (*MethodStep) ProtoMessage() {}
 
 func (x *MethodStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[19]
+	mi := &file_limpet_v1_stored_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +1977,7 @@ func (x *MethodStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
 func (*MethodStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MethodStep) GetName() string {
@@ -1929,7 +2061,7 @@ type StepName struct {
 
 func (x *StepName) Reset() {
 	*x = StepName{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[20]
+	mi := &file_limpet_v1_stored_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2073,7 @@ func (x *StepName) String() string {
 func (*StepName) ProtoMessage() {}
 
 func (x *StepName) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[20]
+	mi := &file_limpet_v1_stored_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2086,7 @@ func (x *StepName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepName.ProtoReflect.Descriptor instead.
 func (*StepName) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StepName) GetName() string {
@@ -1984,7 +2116,7 @@ type LateStep struct {
 
 func (x *LateStep) Reset() {
 	*x = LateStep{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[21]
+	mi := &file_limpet_v1_stored_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2128,7 @@ func (x *LateStep) String() string {
 func (*LateStep) ProtoMessage() {}
 
 func (x *LateStep) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[21]
+	mi := &file_limpet_v1_stored_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2141,7 @@ func (x *LateStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateStep.ProtoReflect.Descriptor instead.
 func (*LateStep) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LateStep) GetWorkerId() string {
@@ -2041,7 +2173,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[22]
+	mi := &file_limpet_v1_stored_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2185,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[22]
+	mi := &file_limpet_v1_stored_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2198,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -2134,18 +2266,34 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\rFolderOptions\x12\x12\n" +
 	"\x04hard\x18\x01 \x01(\bR\x04hard\x12\x17\n" +
 	"\await_ms\x18\x02 \x01(\x03R\x06waitMs\x12\x17\n" +
-	"\akeep_ms\x18\x03 \x01(\x03R\x06keepMs\"\xd6\x01\n" +
+	"\akeep_ms\x18\x03 \x01(\x03R\x06keepMs\"\xe3\x01\n" +
 	"\fFolderChange\x12?\n" +
 	"\toperation\x18\x01 \x01(\x0e2!.limpet.v1.FolderChange.OperationR\toperation\x12\x1b\n" +
 	"\tfolder_id\x18\x02 \x01(\tR\bfolderId\x12\x16\n" +
-	"\x06holder\x18\x03 \x01(\tR\x06holder\"P\n" +
+	"\x06holder\x18\x03 \x01(\tR\x06holder\"]\n" +
 	"\tOperation\x12\x19\n" +
 	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04KEEP\x10\x01\x12\b\n" +
 	"\x04DROP\x10\x02\x12\n" +
 	"\n" +
 	"\x06CREATE\x10\x03\x12\b\n" +
-	"\x04WAIT\x10\x04\"\xed\x02\n" +
+	"\x04WAIT\x10\x04\x12\v\n" +
+	"\aDECLINE\x10\x05\"\xdc\x01\n" +
+	"\tDiskSpace\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
+	"totalBytes\x129\n" +
+	"\bshortage\x18\x03 \x01(\x0e2\x1d.limpet.v1.DiskSpace.ShortageR\bshortage\"T\n" +
+	"\bShortage\x12\b\n" +
+	"\x04NONE\x10\x00\x12\t\n" +
+	"\x05BYTES\x10\x01\x12\n" +
+	"\n" +
+	"\x06INODES\x10\x02\x12\t\n" +
+	"\x05QUOTA\x10\x03\x12\x0e\n" +
+	"\n" +
+	"UNWRITABLE\x10\x04\x12\f\n" +
+	"\bREPLACED\x10\x05\"\xed\x02\n" +
 	"\x06Commit\x12!\n" +
 	"\fbase_version\x18\x01 \x01(\tR\vbaseVersion\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +
@@ -2296,60 +2444,63 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_stored_proto_rawDescData
 }
 
-var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FolderChange_Operation)(0), // 0: limpet.v1.FolderChange.Operation
-	(FieldChange_Operation)(0),  // 1: limpet.v1.FieldChange.Operation
-	(MethodStep_Status)(0),      // 2: limpet.v1.MethodStep.Status
-	(*ClassOptions)(nil),        // 3: limpet.v1.ClassOptions
-	(*WorkerClasses)(nil),       // 4: limpet.v1.WorkerClasses
-	(*WorkerClass)(nil),         // 5: limpet.v1.WorkerClass
-	(*StoredOptions)(nil),       // 6: limpet.v1.StoredOptions
-	(*ResourceOptions)(nil),     // 7: limpet.v1.ResourceOptions
-	(*PortOptions)(nil),         // 8: limpet.v1.PortOptions
-	(*FolderOptions)(nil),       // 9: limpet.v1.FolderOptions
-	(*FolderChange)(nil),        // 10: limpet.v1.FolderChange
-	(*Commit)(nil),              // 11: limpet.v1.Commit
-	(*FieldChange)(nil),         // 12: limpet.v1.FieldChange
-	(*ListCut)(nil),             // 13: limpet.v1.ListCut
-	(*TimerSetting)(nil),        // 14: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),       // 15: limpet.v1.StoredKeyInfo
-	(*ListInfo)(nil),            // 16: limpet.v1.ListInfo
-	(*UploadPart)(nil),          // 17: limpet.v1.UploadPart
-	(*ListPart)(nil),            // 18: limpet.v1.ListPart
-	(*StateField)(nil),          // 19: limpet.v1.StateField
-	(*TimerInfo)(nil),           // 20: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),         // 21: limpet.v1.ImportedKey
-	(*MethodStep)(nil),          // 22: limpet.v1.MethodStep
-	(*StepName)(nil),            // 23: limpet.v1.StepName
-	(*LateStep)(nil),            // 24: limpet.v1.LateStep
-	(*CallTimes)(nil),           // 25: limpet.v1.CallTimes
+	(DiskSpace_Shortage)(0),     // 1: limpet.v1.DiskSpace.Shortage
+	(FieldChange_Operation)(0),  // 2: limpet.v1.FieldChange.Operation
+	(MethodStep_Status)(0),      // 3: limpet.v1.MethodStep.Status
+	(*ClassOptions)(nil),        // 4: limpet.v1.ClassOptions
+	(*WorkerClasses)(nil),       // 5: limpet.v1.WorkerClasses
+	(*WorkerClass)(nil),         // 6: limpet.v1.WorkerClass
+	(*StoredOptions)(nil),       // 7: limpet.v1.StoredOptions
+	(*ResourceOptions)(nil),     // 8: limpet.v1.ResourceOptions
+	(*PortOptions)(nil),         // 9: limpet.v1.PortOptions
+	(*FolderOptions)(nil),       // 10: limpet.v1.FolderOptions
+	(*FolderChange)(nil),        // 11: limpet.v1.FolderChange
+	(*DiskSpace)(nil),           // 12: limpet.v1.DiskSpace
+	(*Commit)(nil),              // 13: limpet.v1.Commit
+	(*FieldChange)(nil),         // 14: limpet.v1.FieldChange
+	(*ListCut)(nil),             // 15: limpet.v1.ListCut
+	(*TimerSetting)(nil),        // 16: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),       // 17: limpet.v1.StoredKeyInfo
+	(*ListInfo)(nil),            // 18: limpet.v1.ListInfo
+	(*UploadPart)(nil),          // 19: limpet.v1.UploadPart
+	(*ListPart)(nil),            // 20: limpet.v1.ListPart
+	(*StateField)(nil),          // 21: limpet.v1.StateField
+	(*TimerInfo)(nil),           // 22: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),         // 23: limpet.v1.ImportedKey
+	(*MethodStep)(nil),          // 24: limpet.v1.MethodStep
+	(*StepName)(nil),            // 25: limpet.v1.StepName
+	(*LateStep)(nil),            // 26: limpet.v1.LateStep
+	(*CallTimes)(nil),           // 27: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
-	5,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
-	9,  // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
-	8,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
-	7,  // 3: limpet.v1.WorkerClass.resource:type_name -> limpet.v1.ResourceOptions
-	6,  // 4: limpet.v1.WorkerClass.stored:type_name -> limpet.v1.StoredOptions
+	6,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
+	10, // 1: limpet.v1.WorkerClass.folder:type_name -> limpet.v1.FolderOptions
+	9,  // 2: limpet.v1.WorkerClass.ports:type_name -> limpet.v1.PortOptions
+	8,  // 3: limpet.v1.WorkerClass.resource:type_name -> limpet.v1.ResourceOptions
+	7,  // 4: limpet.v1.WorkerClass.stored:type_name -> limpet.v1.StoredOptions
 	0,  // 5: limpet.v1.FolderChange.operation:type_name -> limpet.v1.FolderChange.Operation
-	12, // 6: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	14, // 7: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
-	1,  // 8: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	13, // 9: limpet.v1.FieldChange.cut:type_name -> limpet.v1.ListCut
-	19, // 10: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	20, // 11: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	16, // 12: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
-	17, // 13: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
-	12, // 14: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
-	11, // 15: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	17, // 16: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
-	2,  // 17: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	1,  // 6: limpet.v1.DiskSpace.shortage:type_name -> limpet.v1.DiskSpace.Shortage
+	14, // 7: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
+	16, // 8: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	2,  // 9: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
+	15, // 10: limpet.v1.FieldChange.cut:type_name -> limpet.v1.ListCut
+	21, // 11: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	22, // 12: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	18, // 13: limpet.v1.StoredKeyInfo.lists:type_name -> limpet.v1.ListInfo
+	19, // 14: limpet.v1.ListPart.part:type_name -> limpet.v1.UploadPart
+	14, // 15: limpet.v1.ListPart.changes:type_name -> limpet.v1.FieldChange
+	13, // 16: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	19, // 17: limpet.v1.ImportedKey.upload:type_name -> limpet.v1.UploadPart
+	3,  // 18: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -2362,8 +2513,8 @@ func file_limpet_v1_stored_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   23,
+			NumEnums:      4,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -41,7 +41,7 @@ import type {
   ListSettingsRequest,
   ListSettingsResponse,
 } from "./settings";
-import type { CallTimes, ImportedKey, ListPart, StoredKeyInfo } from "./stored";
+import type { CallTimes, DiskSpace, ImportedKey, ListPart, StoredKeyInfo } from "./stored";
 
 /**
  * The operators' API, which the command line and the dashboard use. Every node serves it on its gRPC port.
@@ -95,6 +95,9 @@ export interface GetClusterStatusResponse {
   fullestKeys: KeyLimitUse[];
   /** True while calls that add stored state fail, because the disk of a node is nearly full. */
   isDiskNearlyFull: boolean;
+  /** Up to 10 full disks of workers, and the number of all such disks. Only with with_problems. */
+  fullDisks: FullDisk[];
+  fullDiskCount: number;
 }
 
 /** WorkflowProblem is a fault of a workflow that no caller notices. */
@@ -1576,7 +1579,7 @@ export interface ListDisksResponse {
 /** DiskInfo describes a directory in which workers keep the folders of keys. */
 export interface DiskInfo {
   id: string;
-  /** live if one of its workers has a lease, otherwise lost. */
+  /** lost if none of its workers has a lease, full if one of them reports a shortage, and otherwise live. */
   status: string;
   /** Names of up to 20 of these workers, and their total number. */
   workers: string[];
@@ -1589,6 +1592,18 @@ export interface DiskInfo {
   /** For a lost disk: the name of its last worker, and the time at which that worker lost its lease. */
   lastWorker: string;
   lostMs: string;
+  /**
+   * The worst measurement of its workers; not set if they have reported none. The free bytes can differ from the true number by a
+   * tenth, or be a minute old.
+   */
+  space?: DiskSpace | undefined;
+}
+
+/** FullDisk is a disk of workers that has no room for new folders. */
+export interface FullDisk {
+  /** Name of the workers' tenant. */
+  tenant: string;
+  disk?: DiskInfo | undefined;
 }
 
 export interface ForgetDiskRequest {

@@ -6,6 +6,7 @@ import type {
   CallTimes,
   ClassOptions,
   Commit,
+  DiskSpace,
   FolderChange,
   ImportedKey,
   LateStep,
@@ -395,6 +396,7 @@ export interface Command {
   putFolder?: PutFolder | undefined;
   confirmRemovedFolders?: ConfirmRemovedFolders | undefined;
   forgetDisk?: ForgetDisk | undefined;
+  reportDiskSpace?: ReportDiskSpace | undefined;
   reportTraffic?: ReportTraffic | undefined;
   claimResource?: ClaimResource | undefined;
   publishMessages?: PublishMessages | undefined;
@@ -1851,6 +1853,19 @@ export interface ConfirmRemovedFolders {
   tenantId: string;
   disk: string;
   folderIds: string[];
+}
+
+/** ReportDiskSpace replaces a worker's measurement of its disk. Since level 11. */
+export interface ReportDiskSpace {
+  tenantId: string;
+  workerId: string;
+  /** Not set for a worker of release 0.4.0. */
+  diskSpace?:
+    | DiskSpace
+    | undefined;
+  /** ID of the caller's token, and incarnation of the calling process. */
+  token: string;
+  incarnation: string;
 }
 
 /** ForgetDisk gives up all folders of a disk without workers, or the folder of one key. Since level 10. */

@@ -7,6 +7,7 @@ import type { TunnelData } from "./port";
 import type {
   ClassOptions,
   Commit,
+  DiskSpace,
   FolderChange,
   LateStep,
   ListInfo,
@@ -594,7 +595,11 @@ export interface LoadItemsResponse {
 
 export interface GetFolderRequest {
   workerId: string;
-  key?: FencedKey | undefined;
+  key?:
+    | FencedKey
+    | undefined;
+  /** As in CheckFoldersRequest. */
+  diskSpace?: DiskSpace | undefined;
 }
 
 export interface GetFolderResponse {
@@ -611,6 +616,8 @@ export interface GetFolderResponse {
   /** The fence of the latest load. A copy of the folder with a lower fence has older files. */
   fence: string;
   hard: boolean;
+  /** True if a new folder needs the long path of release 0.4.0, because a worker of that release may use the disk. */
+  needsLongPath: boolean;
 }
 
 export interface PutFolderRequest {
@@ -650,7 +657,11 @@ export interface CheckFoldersRequest {
   /** Up to 1,000 IDs from the field deleted of an earlier response. The disk no longer has these folders. */
   removed: string[];
   /** If it is set, the response lists the deleted keys with a higher fence. Since level 11. */
-  deletedAfter?: string | undefined;
+  deletedAfter?:
+    | string
+    | undefined;
+  /** The worker's latest measurement. Only a worker of release 0.4.0, which finds no folders with short paths, omits it. */
+  diskSpace?: DiskSpace | undefined;
 }
 
 export interface LocalFolder {

@@ -24,6 +24,8 @@ export interface PortRequest {
   fence: string;
   /** The name of the port to connect to. If it is empty, the answer only describes the ports. */
   port: string;
+  /** With an empty port: the answer includes the latest output of each port. */
+  withOutput: boolean;
 }
 
 /** PortAnswer is the reply to a PortRequest. Only after CONNECTED does the stream go on, with the bytes of a TCP connection. */
@@ -79,6 +81,10 @@ export interface PortStatus {
   connections: number;
   /** Why the process doesn't listen, for people: it has been starting for some seconds, or has ended. It can contain the last output. */
   problem: string;
+  /** The server gets the caller's address in Host and Origin, instead of its own address on loopback. */
+  hasPublicAddress: boolean;
+  /** The latest output of the port's processes, if the request has asked for it. */
+  output: string;
 }
 
 export const PortStatus_Process = {

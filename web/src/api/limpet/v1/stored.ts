@@ -118,6 +118,11 @@ export const FolderChange_Operation = {
   CREATE: "CREATE",
   /** WAIT - The worker waits for the folder's lock. If holder is empty, it has stopped waiting. */
   WAIT: "WAIT",
+  /**
+   * DECLINE - The key needs a new folder, but the worker's disk is full. If folder_id is set, the worker gives this SOFT folder up, as with
+   * DROP. The cluster can take the key away, and otherwise the worker tries to make the folder. Since level 11.
+   */
+  DECLINE: "DECLINE",
 } as const;
 
 export type FolderChange_Operation = typeof FolderChange_Operation[keyof typeof FolderChange_Operation];
@@ -128,6 +133,42 @@ export namespace FolderChange_Operation {
   export type DROP = typeof FolderChange_Operation.DROP;
   export type CREATE = typeof FolderChange_Operation.CREATE;
   export type WAIT = typeof FolderChange_Operation.WAIT;
+  export type DECLINE = typeof FolderChange_Operation.DECLINE;
+}
+
+/** DiskSpace is a worker's measurement of its disk. */
+export interface DiskSpace {
+  /** Both are 0 if the file system reports no size. */
+  freeBytes: string;
+  totalBytes: string;
+  /** Why the disk has no room for new folders. */
+  shortage: DiskSpace_Shortage;
+}
+
+export const DiskSpace_Shortage = {
+  /** NONE - The disk isn't full. */
+  NONE: "NONE",
+  /** BYTES - Few bytes are free. Blocks that are reserved for root don't count as free. */
+  BYTES: "BYTES",
+  /** INODES - Few more files can be created. */
+  INODES: "INODES",
+  /** QUOTA - The file system shows free space, but refuses a write for lack of space. */
+  QUOTA: "QUOTA",
+  /** UNWRITABLE - The file system is read-only, or refuses writes for another reason. */
+  UNWRITABLE: "UNWRITABLE",
+  /** REPLACED - The worker's directory has the ID of another disk by now. */
+  REPLACED: "REPLACED",
+} as const;
+
+export type DiskSpace_Shortage = typeof DiskSpace_Shortage[keyof typeof DiskSpace_Shortage];
+
+export namespace DiskSpace_Shortage {
+  export type NONE = typeof DiskSpace_Shortage.NONE;
+  export type BYTES = typeof DiskSpace_Shortage.BYTES;
+  export type INODES = typeof DiskSpace_Shortage.INODES;
+  export type QUOTA = typeof DiskSpace_Shortage.QUOTA;
+  export type UNWRITABLE = typeof DiskSpace_Shortage.UNWRITABLE;
+  export type REPLACED = typeof DiskSpace_Shortage.REPLACED;
 }
 
 /** Commit contains what a call changes. All of it takes effect together with the result, or nothing. */
