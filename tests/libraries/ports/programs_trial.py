@@ -6,9 +6,11 @@ pytest collects this file only by its name. Each trial's directory in .cache/por
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
 import openai
@@ -16,7 +18,7 @@ import pytest
 from conftest import BROWSER_PORT_OFFSET, WAIT_SECONDS, Trial
 from limpet import blocking
 from playwright.sync_api import Page, expect, sync_playwright
-from worker import CHROMIUM, Notebook, Preview
+from worker import CHROMIUM, Notebook, Preview, Shop
 
 expect.set_options(timeout=WAIT_SECONDS * 1000)
 
@@ -55,6 +57,19 @@ def test_vite_replaces_a_module_without_reloading_the_page(trial: Trial, page: P
     assert page.get_by_label("Draft").input_value() == "A reload would clear this"
     # If its WebSocket fails, Vite connects directly to its port, which would work on this machine.
     assert [urlsplit(socket).netloc for socket in sockets] == [urlsplit(url).netloc]
+
+
+def test_page_reaches_its_second_port_through_vite(trial: Trial, page: Page) -> None:
+    manual = (Path(__file__).parents[3] / "docs/classes/ports.md").read_text()
+    [config] = re.findall(r"```js\n(// vite\.config\.js\n.*?)```", manual, re.DOTALL)
+    (project := trial.home / "shop").mkdir()
+    (project / "vite.config.js").write_text(config)
+    (project / "index.html").write_text("<!doctype html><h1>Shop</h1>")
+
+    page.goto(blocking.create_url(Shop, "shop", "web", user="ada"))
+    expect(page.get_by_role("heading")).to_have_text("Shop")
+    url, user = page.evaluate("fetch('/api/login', { method: 'POST' }).then(async (r) => [r.url, await r.text()])")
+    assert (url, user) == (urljoin(page.url, "/api/user"), "ada")
 
 
 def test_jupyter_keeps_its_kernel_when_the_page_is_reloaded(trial: Trial, page: Page) -> None:

@@ -65,6 +65,20 @@ async def add_word(request: web.Request) -> web.Response:
     return web.Response()
 
 
+@routes.post("/api/login")
+async def log_in(request: web.Request) -> web.Response:
+    """Checks the origin and redirects to a whole URL, as frameworks do."""
+    if request.headers["Origin"] != str(request.url.origin()):
+        raise web.HTTPForbidden
+    cookie = f"user={request.headers['Limpet-User']}"
+    raise web.HTTPSeeOther(request.url.with_path("/api/user"), headers={"Set-Cookie": cookie})
+
+
+@routes.get("/api/user")
+async def get_user(request: web.Request) -> web.Response:
+    return web.Response(text=request.cookies["user"])
+
+
 @routes.put("/upload")
 async def hash_upload(request: web.Request) -> web.Response:
     digest = hashlib.sha256()

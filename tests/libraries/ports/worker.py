@@ -21,6 +21,19 @@ class Preview(limpet.Stateful):
 
 
 @app.stateful
+class Shop(limpet.Stateful):
+    """A front end whose server passes some paths on to the key's second port."""
+
+    web = limpet.Port()
+    api = limpet.Port()
+
+    async def load(self) -> None:
+        await self.api.start([sys.executable, Path(__file__).with_name("server.py")], cwd=Path.home())
+        command = ["vite", "--host", "127.0.0.1", "--port", str(self.web.number), "--strictPort"]
+        await self.web.start(command, cwd=Path.home() / self.key, env={"API_PORT": str(self.api.number)})
+
+
+@app.stateful
 class Notebook(limpet.Stateful):
     web = limpet.Port()
 
