@@ -52,7 +52,7 @@ func TestAnotherServerTakesTheNumberDuringAReload(t *testing.T) {
 	for _, other := range [][2]string{{"tcp4", "127.0.0.1"}, {"tcp4", "0.0.0.0"}, {"tcp", "::"}} {
 		f := newFixture(t)
 		f.host.timing.listenPatience = 0
-		first := f.start("reloading")
+		first := f.start("reloading", "zombie")
 		f.reload()
 		listener := f.takeNumber(other[0], other[1], false)
 		f.wantForeignListener()
@@ -83,6 +83,7 @@ func TestOwnListenersAreAccepted(t *testing.T) {
 	f := newFixture(t)
 	f.host.timing.stopGrace = 0
 	f.start("at=::")
+	f.start("hidden")
 	for _, script := range []string{`"$0" server; exit`, `(setsid "$0" server &); sleep 100`, `"$0" server reuse & "$0" server reuse; exit`} {
 		must(t, f.Start(t.Context(), "web", Command{Args: []string{"sh", "-c", script, testProgram()}}))
 		f.greet()

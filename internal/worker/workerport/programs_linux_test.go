@@ -60,6 +60,8 @@ type greeting struct {
 //	fragile    exit before listening if the file "broken" exists
 //	input      exit at the end of standard input
 //	chatty     write to standard output without end
+//	hidden     hide the descriptors from all users but root, as a program with capabilities does
+//	zombie     leave a child uncollected, whose descriptors are hidden too
 //	reuse      set SO_REUSEPORT
 //	at=HOST    listen at this address, instead of 127.0.0.1
 //	reloading  like nodemon, stay without a listener after the byte "!", until the file "open" exists
@@ -110,6 +112,16 @@ func runServer(options []string) {
 				fmt.Printf("line %d %s\n", line, strings.Repeat("é", 500))
 			}
 		}()
+	}
+	if slices.Contains(options, "hidden") {
+		check(unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0))
+	}
+	if slices.Contains(options, "zombie") {
+		child := exec.Command("true")
+		check(child.Start())
+		for isRunning(child.Process.Pid) {
+			time.Sleep(time.Millisecond)
+		}
 	}
 	host := "127.0.0.1"
 	for _, option := range options {
