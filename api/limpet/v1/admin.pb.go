@@ -7748,8 +7748,10 @@ type DescribeKeyRequest struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Set CallInfo.summary in the unfinished runs.
 	WithCallSummaries bool `protobuf:"varint,2,opt,name=with_call_summaries,json=withCallSummaries,proto3" json:"with_call_summaries,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Set PortStatus.output. The output can contain the key's data, so this needs a role that may read stored data.
+	WithPortOutput bool `protobuf:"varint,3,opt,name=with_port_output,json=withPortOutput,proto3" json:"with_port_output,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DescribeKeyRequest) Reset() {
@@ -7792,6 +7794,13 @@ func (x *DescribeKeyRequest) GetName() string {
 func (x *DescribeKeyRequest) GetWithCallSummaries() bool {
 	if x != nil {
 		return x.WithCallSummaries
+	}
+	return false
+}
+
+func (x *DescribeKeyRequest) GetWithPortOutput() bool {
+	if x != nil {
+		return x.WithPortOutput
 	}
 	return false
 }
@@ -13759,10 +13768,11 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x1b\n" +
 	"\tmore_runs\x18\x03 \x01(\bR\bmoreRuns\x12#\n" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
-	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"X\n" +
+	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"\x82\x01\n" +
 	"\x12DescribeKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x13with_call_summaries\x18\x02 \x01(\bR\x11withCallSummaries\"\xc5\x05\n" +
+	"\x13with_call_summaries\x18\x02 \x01(\bR\x11withCallSummaries\x12(\n" +
+	"\x10with_port_output\x18\x03 \x01(\bR\x0ewithPortOutput\"\xc5\x05\n" +
 	"\x13DescribeKeyResponse\x126\n" +
 	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
 	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +

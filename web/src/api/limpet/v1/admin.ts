@@ -1410,6 +1410,8 @@ export interface DescribeKeyRequest {
   name: string;
   /** Set CallInfo.summary in the unfinished runs. */
   withCallSummaries: boolean;
+  /** Set PortStatus.output. The output can contain the key's data, so this needs a role that may read stored data. */
+  withPortOutput: boolean;
 }
 
 /** DescribeKeyResponse has no fields set if the cluster knows neither the key nor its class. */
