@@ -67,7 +67,7 @@ func declarePorts(c *limpet.Client, name string) limpet.AnyClass {
 		}, options)
 		limpet.NewMethod(class, "run", (*publicPortProbe).run)
 		return class
-	case strings.Contains(name, "resource"):
+	case strings.Contains(name, "sized"):
 		class := limpet.NewClass(c, qualify(name), func() *sizedPortProbe {
 			p := new(sizedPortProbe)
 			p.client, p.usePorts, p.amount = c, p.doPortStep, func() float64 { return p.GPU.Amount() }
