@@ -23,6 +23,10 @@ import (
 // for the graces of its keys one after the other. A node doesn't wait for its report before it forwards a request, so a key can
 // close just ahead of that report. The worker covers this moment: its free run first waits for the open connections.
 //
+// A server may call its key before it answers, directly or through other keys. Nothing links such a call to its request, so a
+// leaving key admits all runs in their order until its last report ends ([state.View.AdmitsRunsInGrace]). It then defers those
+// that haven't started, as any closing key does. So calls delay the key by at most one call beyond the grace.
+//
 // A node loads a key with an ordinary call of the method [limpetv1.LoadMethod]. The end of this call counts as a short report.
 // Otherwise, two keys that compete for one place would evict each other before either request had been forwarded.
 
@@ -43,6 +47,10 @@ type Instance struct {
 	// IsLeaving is true if new requests must wait for the next instance. End is 0 unless the key has begun to close.
 	IsLeaving bool
 	End       state.KeyEnd
+	// IsInGrace is true if the key waits for its open requests, and no call can undo its leaving. A load would only reach this instance.
+	IsInGrace bool
+	// HasActiveTraffic is true if any node has reported active traffic.
+	HasActiveTraffic bool
 	// HasPorts is false if the worker's version of the class declares no port.
 	HasPorts bool
 }
@@ -58,7 +66,11 @@ func FindInstance(v state.View, id state.KeyID) (Instance, bool) {
 		return Instance{}, false
 	}
 	space := id.Space()
-	return Instance{Worker: w.ID, Fence: b.Fence, IsLeaving: isLeaving(b, keyHostFor(w, space)), End: b.End, HasPorts: w.Class(space).Ports != nil}, true
+	host := keyHostFor(w, space)
+	return Instance{
+		Worker: w.ID, Fence: b.Fence, IsLeaving: isLeaving(b, host), End: b.End, HasPorts: w.Class(space).Ports != nil,
+		IsInGrace: v.AdmitsRunsInGrace(b) && (!reopensForRuns(b, host) || !host.admitsRuns()), HasActiveTraffic: b.Traffic.IsActive(),
+	}, true
 }
 
 func isLeaving(b *state.Binding, host keyHost) bool { return b.End != 0 || !host.admitsRuns() }

@@ -46,16 +46,15 @@ func skipsLine(s state.View, r *state.Run, b *state.Binding) bool {
 	if host.isLost || s.CountKeyRuns(b.ID, state.KeyStaying) >= maxReadyRuns || !canStay(s, r, b) {
 		return false
 	}
-	isOpen := b.End == 0 && host.admitsRuns()
-	return isOpen || s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil
+	return !defersRuns(s, b) || s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil
 }
 
 // endSharedCalls is called for a closing binding, which the caller owns. It starts the grace of the shared calls if only they
-// stay with the key, and defers them at its end.
+// keep the key, and defers them at its end.
 func (m *Machine) endSharedCalls(b *state.Binding) {
 	s := m.st
 	switch {
-	case s.OldestKeyRun(b.ID, state.KeyStaying) == nil || s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil:
+	case s.OldestKeyRun(b.ID, state.KeyStaying) == nil || s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil || s.AdmitsRunsInGrace(b):
 		b.SharedUntil = 0
 	case b.SharedUntil == 0:
 		grace := sharedCallGrace

@@ -56,8 +56,8 @@ import (
 //
 //   - The Ready and Staying runs of a bound key are pinned to its worker, and no other unfinished run of a key has a
 //     pin. The first assignment binds the key and pins its runs in one command.
-//   - A closing key has no Ready run, and its free run starts after its last Staying run. So the state is saved before
-//     any task of the key starts on another worker.
+//   - A closing key has no Ready run once its ports have no open requests, and its free run starts after its last Staying
+//     run. So the state is saved before any task of the key starts on another worker.
 //   - Closing keys count towards the worker's max, so a worker never has more keys than that. In a class with a resource,
 //     a key counts only when it has its amount, without which it has no instance.
 //   - Each binding, each process of its worker and each era has a higher fence than the one before. A worker can also
@@ -198,7 +198,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	dropEndedTraffic(s.View, &b, host)
 	m.openOrClose(&b, options, host)
 	followLeaving(s.View, &b, w, host)
-	if b.End != 0 || host.restarts {
+	if (b.End != 0 || host.restarts) && !s.AdmitsRunsInGrace(&b) {
 		closed := new(b) // these rare steps would otherwise move b to the heap in each call
 		m.deferAbandonedCalls(id)
 		m.admitAwaitedRuns(closed)

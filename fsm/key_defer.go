@@ -22,7 +22,7 @@ import (
 //     stay too, so that the order is kept.
 //
 // class_shared_call.go has one more case. Children don't take older runs along. These could call other closing keys, and keep them
-// open without end.
+// open without end. A key with ports defers its runs only after its open requests; see class_port.go.
 
 // maxKeyAncestors limits how many ancestors of a run are checked for their keys and workers. It is part of the log's
 // meaning, so a change needs a new level.
@@ -65,9 +65,9 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	return worker
 }
 
-// defersRuns reports whether new runs of a key must wait, because its binding closes or its worker admits no runs.
+// defersRuns reports whether new runs of a key must wait, because it leaves its worker and has no open requests.
 func defersRuns(s state.View, b *state.Binding) bool {
-	return b.End != 0 || !hostOfBinding(s, b).admitsRuns()
+	return isLeaving(b, hostOfBinding(s, b)) && !s.AdmitsRunsInGrace(b)
 }
 
 // keyInStage returns a copy of the key of a run, with another stage. Only directRunsToDisk gives it a wait for a disk.
@@ -168,7 +168,7 @@ func delaysKeyOrDrain(s state.View, t *state.TaskRun, r *state.Run) bool {
 		return false
 	}
 	b, isBound := s.Binding(r.Sticky.ID)
-	return isBound && defersRuns(s, b)
+	return isBound && isLeaving(b, hostOfBinding(s, b))
 }
 
 // canStay reports whether the worker of a binding can run all tasks of a run.

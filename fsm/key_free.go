@@ -85,7 +85,7 @@ func MustMoveKey(v state.View, t *state.TaskRun) bool {
 		return false
 	}
 	b, isBound := v.Binding(r.Sticky.ID)
-	if !isBound {
+	if !isBound || v.AdmitsRunsInGrace(b) { // such a key is already leaving
 		return false
 	}
 	// The worker is checked first, because the searches for a run can read a thousand shared calls.

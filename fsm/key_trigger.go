@@ -63,7 +63,7 @@ func workerForNewRun(s state.View, r *state.Run, b *state.Binding) *state.Worker
 	w, _ := s.Worker(b.Worker)
 	switch host := keyHostFor(w, b.ID.Space()); {
 	case host.isLost:
-	case reopensForRuns(b, host) && host.admitsRuns(), hasStayingAncestor(s, r), mayCloseCycle(s, r, b),
+	case reopensForRuns(b, host) && host.admitsRuns(), s.AdmitsRunsInGrace(b), hasStayingAncestor(s, r), mayCloseCycle(s, r, b),
 		isSharedAt(w, s.MustVersion(r.Version)) && s.OldestOrdinaryRun(b.ID, state.KeyStaying) != nil:
 		return w
 	}

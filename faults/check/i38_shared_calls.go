@@ -12,7 +12,7 @@ const sharedGrace, timerDelay = 5 * time.Second, time.Second
 
 // SharedCalls checks invariant I38: a shared call doesn't wait for a running call of its key, even if the key is closing. When
 // only shared calls remain on the worker of a closing key, they get sharedGrace, and then leave it. The descendants of a
-// free run may stay longer, because it may wait for them.
+// free run may stay longer, because it may wait for them. The grace begins after the open requests at the key's ports.
 //
 // Other checkers treat shared calls like all calls: [Commits] checks the state that they see, and [Bindings], [KeyFences] and
 // [FreeRuns] check their worker and their fence.
@@ -60,9 +60,9 @@ func (c *sharedCallChecker) record(e history.Event) {
 		c.isOfFreeRun[e.Run] = e.KeyState == history.Freeing || c.isOfFreeRun[e.Parent]
 	}
 	switch r := c.runs[e.Run]; {
-	case e.Kind == history.KeyClosing:
+	case e.Kind == history.KeyClosing && e.Mode != history.AwaitsRequests:
 		c.closing[e.Key] = e.Since
-	case e.Kind == history.KeyOpened, e.Kind == history.KeyUnbound:
+	case e.Kind == history.KeyClosing, e.Kind == history.KeyOpened, e.Kind == history.KeyUnbound:
 		delete(c.closing, e.Key)
 	case e.Kind == history.RunCreated && e.Key != "" && e.KeyState != history.Freeing:
 		c.runs[e.Run] = &keyRun{key: e.Key, isShared: e.Mode == history.SharedMethod, isOpen: true, isOfFreeRun: c.isOfFreeRun[e.Run]}

@@ -19,6 +19,10 @@ const (
 // DroppedInstance is the Mode of a KeyUnbound event if a call has completed in the same log entry, and its worker had dropped the instance.
 const DroppedInstance = "dropped instance"
 
+// AwaitsRequests is the Mode of a KeyClosing event while the key runs calls for the open requests at its ports. Another KeyClosing
+// event follows when these requests end.
+const AwaitsRequests = "awaits requests"
+
 // OutdatedProcess is the Mode of a KeyUnbound event if the process that had the key has ended, and the worker's new process
 // has an older version of the class than another worker, or lacks the disk of the key's folder.
 const OutdatedProcess = "outdated process"

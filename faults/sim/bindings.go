@@ -145,10 +145,13 @@ func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
 	if b.End == 0 {
 		e.Kind = history.KeyOpened
 	}
-	if (old.End == 0) != (b.End == 0) {
+	if awaitsRequests(d.view, b) {
+		e.Mode = history.AwaitsRequests
+	}
+	if (old.End == 0) != (b.End == 0) || awaitsRequests(d.before, old) != awaitsRequests(d.view, b) {
 		d.bindings = append(d.bindings, e)
 	}
-	if e.Kind = history.FenceRenewed; b.Fence != old.Fence && b.Process == old.Process {
+	if e.Kind, e.Mode = history.FenceRenewed, ""; b.Fence != old.Fence && b.Process == old.Process {
 		d.bindings = append(d.bindings, e)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -86,7 +87,8 @@ type seenReport struct {
 	grace    time.Duration
 }
 
-// checkTraffic fails the scenario if the log entry has closed a key in use, or has freed a key whose requests were in their grace.
+// checkTraffic fails the scenario if the log entry has closed a key in use, or has freed a key or deferred its calls while its
+// requests were in their grace.
 func (d *entryDiff) checkTraffic() {
 	var reports []*limpetv1.ReportTraffic
 	for _, c := range d.entry.Commands {
@@ -168,10 +170,15 @@ func (d *entryDiff) checkTrafficOf(id state.KeyID, seen *seenTraffic) bool {
 			delete(seen.byNode, node)
 		case !isBound || b.FreeRun != "":
 			d.observer.fail("entry %d: the key %s is freed %v into the grace of %v at %s", d.index, id.Name(), now.Sub(seen.mayLeaveSince), r.grace, node)
+		case d.view.Has(feature.CallsInGrace) && b.End != state.KeyMoved && !b.HasFailedLoad && d.view.OldestKeyRun(id, state.KeyDeferred) != nil:
+			d.observer.fail("entry %d: the key %s defers a call, for which the open request at %s may wait", d.index, id.Name(), node)
 		}
 	}
 	return isBound && len(seen.byNode) > 0
 }
+
+// awaitsRequests reports whether a closing key still runs calls for its open requests.
+func awaitsRequests(v state.View, b *state.Binding) bool { return b.End != 0 && v.AdmitsRunsInGrace(b) }
 
 // trafficDeadline returns the time by which a binding must have stopped waiting for traffic, or 0.
 func trafficDeadline(v state.View, b *state.Binding) (end state.Instant) {

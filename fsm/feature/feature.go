@@ -369,6 +369,8 @@ var (
 	ReplacedFolders = Feature{11, "keys that outlast their folder"}
 	// FullMethodPatience keeps other deadlines of a call from shortening its wait for a worker with its method.
 	FullMethodPatience = Feature{11, "the full wait for a removed method"}
+	// CallsInGrace lets a leaving key start calls while it waits for the open requests at its ports.
+	CallsInGrace = Feature{11, "calls of a key that waits for open requests"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

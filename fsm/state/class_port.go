@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -63,6 +64,12 @@ func (n *NodeTraffic) Fields(c *codec.Codec) {
 
 // IsInUse reports whether a bound key has unfinished runs or active traffic.
 func (v View) IsInUse(b *Binding) bool { return b.Traffic.IsActive() || v.KeyHasRuns(b.ID) }
+
+// AdmitsRunsInGrace reports whether a leaving key still admits runs, because an open request at its ports may wait for one.
+// A key that moves can't: its next run needs another worker, and later runs must not overtake that run.
+func (v View) AdmitsRunsInGrace(b *Binding) bool {
+	return b.Traffic != nil && b.LeavingSince != 0 && b.FreeRun == "" && b.End != KeyMoved && !b.HasFailedLoad && v.Has(feature.CallsInGrace)
+}
 
 // WaitsOnlyForRequests reports whether nothing but open requests at its ports keeps a closing key from its free run.
 func (v View) WaitsOnlyForRequests(b *Binding) bool {

@@ -525,7 +525,7 @@ func (c *checker) checkKeyRun(r *Run, k keyRunEntry) {
 		got = p.Worker
 	}
 	staysWithoutBinding := !isBound && k.stage == KeyStaying
-	isReadyWhileClosing := isBound && b.End != 0 && k.stage == KeyReady
+	isReadyWhileClosing := isBound && b.End != 0 && k.stage == KeyReady && !c.v.AdmitsRunsInGrace(b)
 	if got != want || staysWithoutBinding || isReadyWhileClosing {
 		c.addBreach("I28", "run %s in stage %d is pinned to %q, but its key is bound to %q", r.ID, k.stage, got, want)
 	}

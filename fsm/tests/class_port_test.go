@@ -169,11 +169,46 @@ func TestLeavingKeyWaitsForOpenRequests(t *testing.T) {
 			? key c/1 => one freeing released`},
 		{"without a slot", "release-key c/1\ntrigger other c.a sticky=c/2\n? gets other.a => one ..."},
 		{"together with other keys", idleKey("2") + "traffic n1 c/2 QUIET\nstop one 20s\n? route c/2 => one leaving 10s\nsleep 10s\nfree c/1\nfree c/2\n? worker one => ... drained"},
-		{"while new calls wait for the next instance", "release-key c/1" + callOfFolder + "? r.a => QUEUED ...\ntraffic n1 c/1 NONE\nfree c/1\n? gets r.a => one cold ..."},
+		{"and then new calls wait for the next instance", "release-key c/1\ntraffic n1 c/1 NONE" + callOfFolder + "? r.a => QUEUED ...\nfree c/1\n? gets r.a => one cold ..."},
 		{"and for its call", callOfFolder + "start r.a\nrelease-key c/1\nsleep 40s\ntraffic n1 c/1 ACTIVE\n? route c/1 => one leaving -10s\ncomplete r.a\n? key c/1 => one freeing released"},
 		{"not on a lost worker", "release-key c/1\nlose one\n? key c/1 => none"},
 		{"from the start of a second restart", "stop one 1h KEEP\nsleep 9s\nresume one\n? route c/1 => one 1000000\nstop one 1h KEEP\n? route c/1 => one leaving 30s"},
 	})
+}
+
+// An open request may wait for a call of its key.
+func TestLeavingKeyRunsCallsUntilItsRequestsEnd(t *testing.T) {
+	const calls = `
+		trigger r c.a sticky=c/1
+		? gets r.a => one warm ...
+		complete r.a
+		trigger second c.a sticky=c/1
+		trigger third c.a sticky=c/1
+		start second.a
+		traffic n1 c/1 NONE
+		complete second.a
+		? third.a => QUEUED ...
+		`
+	const active, frees = "traffic n1 c/1 ACTIVE grace=1h\n", "? frees => c/1:..."
+	playWithRestores(t, portMethods+portWorker("one", "idle=1h,age=25s,max=1", "identity=i")+idleKey("1"), []scenario{
+		{"after a release", active + "release-key c/1" + calls + frees},
+		{"at its age", active + "sleep 25s" + calls + frees},
+		{"when it is displaced", active + "trigger other c.a sticky=c/2\nsleep 10s\n? key c/1 => one finishing aged" + calls + frees},
+		{"in a drain", active + portWorker("two", "idle=1h") + "stop one 1h" + calls + "free c/1\n? gets third.a => two cold ..."},
+		{"for a silent answer", "traffic n1 c/1 QUIET\nstop one 1h" + calls + frees},
+		{"before a restart", active + "stop one 1h KEEP" + calls + "? worker one => ... drained"},
+		{"if the report comes after the call", "trigger first c.a sticky=c/1\nstart first.a\nrelease-key c/1\ntrigger r c.a sticky=c/1\n" + active + "complete first.a\n? gets r.a => one warm ..."},
+		{"not after the grace", "traffic n1 c/1 ACTIVE grace=4s\nrelease-key c/1\nsleep 4s" + callOfFolder + "? r.a => QUEUED ...\n" + frees},
+		{"not after the worker has got the free run", "release-key c/1\n" + active + callOfFolder + "? r.a => QUEUED ..."},
+		{"not on a lost worker", active + portWorker("two", "idle=1h") + "release-key c/1\ntrigger r c.a sticky=c/1\ntrigger second c.a sticky=c/1\ncomplete r.a\nlose one\n? key c/1 => two busy"},
+	})
+	const shared = "workflow c.s NONE s:key=input.key;shared;stored;timeout=1h\n"
+	arrange := func(p *scenarioPlayer) time.Duration {
+		p.playText(portMethods + shared + portWorker("one", "idle=1h", "c.s shared-slots=3") + idleKey("1") + active +
+			"release-key c/1\ntrigger r c.s sticky=c/1\nstart r.s\nsleep 20s\ntraffic n1 c/1 NONE")
+		return 5 * time.Second
+	}
+	checkDeadlines(t, []deadlineCase{{"shared calls get their grace after the requests", arrange, "key c/1", "one finishing released", "one freeing released"}})
 }
 
 func TestEvictionOfKeysWithTraffic(t *testing.T) {
