@@ -6,7 +6,8 @@ package tunnel
 import (
 	"cmp"
 	"io"
-	"sync"
+
+	pool "github.com/libp2p/go-buffer-pool"
 )
 
 const (
@@ -16,14 +17,8 @@ const (
 	idleBufferBytes = 2039
 )
 
-type buffer [FrameDataBytes]byte
-
-var buffers = sync.Pool{New: func() any { return new(buffer) }} //nolint:gochecknoglobals // all connections share the buffers
-
-func borrowBuffer() *buffer { return buffers.Get().(*buffer) } //nolint:forcetypeassert // the pool has no other type
-
-// readFunc waits for bytes. If borrowed isn't nil, it contains data, and the caller must return it to buffers.
-type readFunc func() (data []byte, borrowed *buffer, err error)
+// readFunc waits for bytes. If isBorrowed is true, the caller must return data to the pool.
+type readFunc func() (data []byte, isBorrowed bool, err error)
 
 // Copy is like [io.Copy], but holds no large buffer while src is idle. It holds no buffer at all for a [Stream] and, on Unix, for a
 // network connection with the method SyscallConn, whose socket it reads without calling Read.
@@ -35,16 +30,19 @@ func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
 // copyAll copies until the end of src, or until the first error.
 func copyAll(dst io.Writer, src io.Reader) (written int64, readErr, writeErr error) {
 	read := newReadFunc(src)
+	stream, _ := src.(*Stream)
 	for readErr == nil && writeErr == nil {
 		var data []byte
-		var borrowed *buffer
-		if data, borrowed, readErr = read(); len(data) > 0 {
+		var isBorrowed bool
+		if data, isBorrowed, readErr = read(); len(data) > 0 {
 			var n int
 			n, writeErr = dst.Write(data)
-			written += int64(n)
+			if written += int64(n); stream != nil {
+				stream.confirm(n)
+			}
 		}
-		if borrowed != nil {
-			buffers.Put(borrowed)
+		if isBorrowed {
+			pool.Put(data)
 		}
 	}
 	if readErr == io.EOF { //nolint:errorlint // an error that wraps io.EOF is the failure of a tunnel, and no orderly end
@@ -55,11 +53,12 @@ func copyAll(dst io.Writer, src io.Reader) (written int64, readErr, writeErr err
 
 func newReadFunc(src io.Reader) readFunc {
 	if stream, ok := src.(*Stream); ok {
-		return func() ([]byte, *buffer, error) {
+		return func() ([]byte, bool, error) {
 			if _, err := stream.Read(nil); err != nil {
-				return nil, nil, err
+				return nil, false, err
 			}
-			return readBorrowed(stream)
+			// A write can block for long, so its buffer must not be larger than the backlog allows.
+			return readBorrowed(stream, int(min(max(stream.unread.Load(), 1), FrameDataBytes)))
 		}
 	}
 	if read := newSocketReadFunc(src); read != nil {
@@ -67,20 +66,20 @@ func newReadFunc(src io.Reader) readFunc {
 	}
 	// Other readers can't wait without a buffer. They wait with a small one, and get a large one after a read that has filled its buffer.
 	idle, hasMore := make([]byte, idleBufferBytes), false
-	return func() ([]byte, *buffer, error) {
+	return func() ([]byte, bool, error) {
 		if hasMore {
-			data, borrowed, err := readBorrowed(src)
+			data, isBorrowed, err := readBorrowed(src, FrameDataBytes)
 			hasMore = len(data) == FrameDataBytes
-			return data, borrowed, err
+			return data, isBorrowed, err
 		}
 		n, err := src.Read(idle)
 		hasMore = n == len(idle)
-		return idle[:n], nil, err
+		return idle[:n], false, err
 	}
 }
 
-func readBorrowed(src io.Reader) ([]byte, *buffer, error) {
-	borrowed := borrowBuffer()
-	n, err := src.Read(borrowed[:])
-	return borrowed[:n], borrowed, err
+func readBorrowed(src io.Reader, size int) ([]byte, bool, error) {
+	buffer := pool.Get(size)
+	n, err := src.Read(buffer)
+	return buffer[:n], true, err
 }

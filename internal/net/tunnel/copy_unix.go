@@ -8,6 +8,8 @@ import (
 	"net"
 	"os"
 	"syscall"
+
+	pool "github.com/libp2p/go-buffer-pool"
 )
 
 // newSocketReadFunc returns a function that reads the socket of src, and has no buffer while it waits. It returns nil if src has no socket.
@@ -24,30 +26,30 @@ func newSocketReadFunc(src io.Reader) readFunc {
 		return nil
 	}
 	var (
-		borrowed *buffer
+		borrowed []byte
 		n        int
 		errno    error
 	)
 	tryRead := func(fd uintptr) (isDone bool) {
-		borrowed = borrowBuffer()
+		borrowed = pool.Get(FrameDataBytes)
 		for errno = syscall.EINTR; errors.Is(errno, syscall.EINTR); {
-			n, errno = syscall.Read(int(fd), borrowed[:])
+			n, errno = syscall.Read(int(fd), borrowed)
 		}
 		if n <= 0 {
-			buffers.Put(borrowed)
+			pool.Put(borrowed)
 			borrowed = nil
 		}
 		return !errors.Is(errno, syscall.EAGAIN)
 	}
-	return func() ([]byte, *buffer, error) {
+	return func() ([]byte, bool, error) {
 		switch err := socket.Read(tryRead); {
 		case err != nil:
-			return nil, nil, err
+			return nil, false, err
 		case errno != nil:
-			return nil, nil, os.NewSyscallError("read", errno)
+			return nil, false, os.NewSyscallError("read", errno)
 		case n == 0:
-			return nil, nil, io.EOF
+			return nil, false, io.EOF
 		}
-		return borrowed[:n], borrowed, nil
+		return borrowed[:n], true, nil
 	}
 }

@@ -2,7 +2,7 @@
 //
 // A tunnel is a yamux session. One end, the opener, begins each stream with a PortRequest. The other end, the acceptor,
 // replies with a PortAnswer, and after CONNECTED it copies bytes between the stream and a connection. Each stream has its own
-// window, so a reader that stalls delays no other stream.
+// window, so a reader that stalls delays no other stream. backlog.go limits the memory that such streams hold at the acceptor.
 package tunnel
 
 import (
@@ -34,8 +34,8 @@ const (
 	// because it can also contain streams that the opener has aborted.
 	maxUnaccepted = 512
 	acceptQueue   = 8 * maxUnaccepted
-	// maxPreambleBytes limits a PortRequest and a PortAnswer.
-	maxPreambleBytes = 64 << 10
+	// An answer can have 64 KiB of output for each of eight ports.
+	maxRequestBytes, maxAnswerBytes = 64 << 10, 1 << 20
 
 	// Both ends send pings. A session ends after maxSilentChecks checks in a row have found that no byte has arrived.
 	pingInterval    = 4 * time.Second
@@ -49,16 +49,21 @@ var errSilentPeer = fmt.Errorf("the other end of the tunnel has sent nothing for
 
 // Session is one end of a tunnel. It is safe for use by multiple goroutines.
 type Session struct {
-	mux *yamux.Session
+	mux  *yamux.Session
+	conn *watchedConn
 	// ctx ends with the session. Its cause is net.ErrClosed after Close.
 	ctx    context.Context //nolint:containedctx // it is the lifetime of the session
 	cancel context.CancelCauseFunc
 	// hasReceived is set by each read from the connection, and cleared by each check for silence.
 	hasReceived atomic.Bool
+	// hasConfirmations is true at an opener whose acceptor confirms bytes.
+	hasConfirmations atomic.Bool
 
-	mu sync.Mutex
-	// served has the function that cancels the context of each stream that Serve handles, by the stream's ID.
-	served map[uint32]context.CancelCauseFunc
+	mu      sync.Mutex
+	streams map[uint32]*Stream // the open ones, by their IDs
+	// borrowed is the sum of the backlogs beyond ownBacklog.
+	borrowed      int
+	borrowedByKey map[string]int
 }
 
 // NewOpener starts the end of a tunnel that calls [Session.Open]. The session owns c, and closes it when it ends.
@@ -89,10 +94,11 @@ func newConfig() *yamux.Config {
 type startFunc func(net.Conn, *yamux.Config, func() (yamux.MemoryManager, error)) (*yamux.Session, error)
 
 func newSession(c net.Conn, config *yamux.Config, start startFunc) (*Session, error) {
-	s := &Session{served: map[uint32]context.CancelCauseFunc{}}
+	s := &Session{streams: map[uint32]*Stream{}, borrowedByKey: map[string]int{}}
+	s.conn = &watchedConn{Conn: c, session: s}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	var err error
-	if s.mux, err = start(&watchedConn{Conn: c, session: s}, config, nil); err != nil {
+	if s.mux, err = start(s.conn, config, nil); err != nil {
 		s.cancel(err)
 		return nil, errors.Join(fmt.Errorf("start a tunnel: %w", err), c.Close())
 	}
@@ -145,10 +151,12 @@ func (s *Session) Open(ctx context.Context, request *limpetv1.PortRequest) (*Str
 	if err != nil {
 		return nil, nil, fmt.Errorf("open a stream in the tunnel: %w", errors.Join(ctx.Err(), err))
 	}
-	stream, answer := &Stream{raw: raw}, &limpetv1.PortAnswer{}
+	stream, answer := &Stream{raw: raw, session: s}, &limpetv1.PortAnswer{}
+	stream.backlog = &backlog{key: request.GetWorkerId() + "/" + request.GetSpace() + "/" + request.GetKey(), shrunk: make(chan struct{}, 1)}
+	s.addStream(stream)
 	stop := context.AfterFunc(ctx, stream.Abort)
-	if err = writePreamble(stream, request); err == nil {
-		err = readPreamble(stream, answer)
+	if err = writePreamble(raw, request, maxRequestBytes); err == nil { // the request is no part of the backlog
+		err = readPreamble(stream, answer, maxAnswerBytes)
 	}
 	if !stop() {
 		return nil, nil, ctx.Err()
@@ -174,12 +182,13 @@ type Handler = func(ctx context.Context, request *limpetv1.PortRequest) (*limpet
 // The error is the reason for the end, or nil after Close.
 func (s *Session) Serve(handle Handler) error {
 	var streams sync.WaitGroup
+	s.confirm(1, 0) // precedes all answers, so the opener counts each stream from its first byte
 	for {
 		raw, err := s.mux.AcceptStream()
 		if err != nil {
 			break
 		}
-		streams.Go(func() { s.serveStream(&Stream{raw: raw}, handle) })
+		streams.Go(func() { s.serveStream(raw, handle) })
 	}
 	<-s.ctx.Done()
 	streams.Wait()
@@ -189,30 +198,24 @@ func (s *Session) Serve(handle Handler) error {
 	return nil
 }
 
-func (s *Session) serveStream(stream *Stream, handle Handler) {
+func (s *Session) serveStream(raw *yamux.Stream, handle Handler) {
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	id := stream.raw.StreamID()
-	s.mu.Lock()
-	s.served[id] = cancel
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		delete(s.served, id)
-		s.mu.Unlock()
-		cancel(nil)
-		_ = stream.Close()
-	}()
+	defer cancel(nil)
+	stream := &Stream{raw: raw, session: s, cancel: cancel}
+	s.addStream(stream)
+	defer func() { _ = stream.Close() }()
 
 	request := &limpetv1.PortRequest{}
-	if err := readPreamble(stream, request); err != nil {
+	if err := readPreamble(stream, request, maxRequestBytes); err != nil {
 		return
 	}
+	stream.unread.Store(0) // the request may have arrived before addStream, and nothing follows it before the answer
 	answer, conn := handle(ctx, request)
 	if text := strings.ToValidUTF8(answer.GetError(), "\uFFFD"); text != answer.GetError() {
 		answer = proto.CloneOf(answer)
 		answer.Error = text // the output of a process can be any bytes, which protobuf refuses in a string
 	}
-	err := writePreamble(stream, answer)
+	err := writePreamble(stream, answer, maxAnswerBytes)
 	switch {
 	case conn == nil:
 	case err != nil:
@@ -222,23 +225,28 @@ func (s *Session) serveStream(stream *Stream, handle Handler) {
 	}
 }
 
-// cancelServed ends the context of a stream that the opener has reset.
-func (s *Session) cancelServed(id uint32, cause error) {
+func (s *Session) addStream(stream *Stream) {
 	s.mu.Lock()
-	cancel := s.served[id]
-	s.mu.Unlock()
-	if cancel != nil {
-		cancel(cause)
+	defer s.mu.Unlock()
+	s.streams[stream.raw.StreamID()] = stream
+}
+
+func (s *Session) removeStream(stream *Stream) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.streams, stream.raw.StreamID())
+	if stream.backlog != nil {
+		s.endBacklog(stream.backlog)
 	}
 }
 
 // lengthBytes is the size of the length that precedes a PortRequest or a PortAnswer, in big-endian order.
 const lengthBytes = 4
 
-func writePreamble(w io.Writer, m proto.Message) error {
+func writePreamble(w io.Writer, m proto.Message, limit int) error {
 	size := proto.Size(m)
-	if size > maxPreambleBytes {
-		return errPreambleSize(m, int64(size))
+	if size > limit {
+		return errPreambleSize(m, int64(size), limit)
 	}
 	data := binary.BigEndian.AppendUint32(make([]byte, 0, lengthBytes+size), uint32(size))
 	data, err := proto.MarshalOptions{}.MarshalAppend(data, m)
@@ -248,14 +256,14 @@ func writePreamble(w io.Writer, m proto.Message) error {
 	return err
 }
 
-func readPreamble(r io.Reader, m proto.Message) error {
+func readPreamble(r io.Reader, m proto.Message, limit int) error {
 	var length [lengthBytes]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {
 		return err
 	}
 	size := binary.BigEndian.Uint32(length[:])
-	if size > maxPreambleBytes {
-		return errPreambleSize(m, int64(size))
+	if int64(size) > int64(limit) {
+		return errPreambleSize(m, int64(size), limit)
 	}
 	data := make([]byte, size)
 	if _, err := io.ReadFull(r, data); err != nil {
@@ -264,6 +272,6 @@ func readPreamble(r io.Reader, m proto.Message) error {
 	return proto.Unmarshal(data, m)
 }
 
-func errPreambleSize(m proto.Message, size int64) error {
-	return fmt.Errorf("the %s has %d bytes; the limit is %d", proto.MessageName(m).Name(), size, maxPreambleBytes)
+func errPreambleSize(m proto.Message, size int64, limit int) error {
+	return fmt.Errorf("the %s has %d bytes; the limit is %d", proto.MessageName(m).Name(), size, limit)
 }

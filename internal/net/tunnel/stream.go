@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"context"
 	"errors"
 	"net"
 	"os"
@@ -15,7 +16,15 @@ import (
 // After a read has timed out, the stream must be closed: yamux can lose a part of the window then.
 type Stream struct {
 	raw      *yamux.Stream
+	session  *Session
 	isClosed atomic.Bool
+	// unread is the number of bytes that have arrived or are arriving, and that Read hasn't returned yet.
+	unread atomic.Int64
+
+	backlog *backlog // only at the opener
+	// Only at the acceptor: cancel ends the context of the handler, and unconfirmed counts the bytes since the last confirmation.
+	cancel      context.CancelCauseFunc
+	unconfirmed int
 }
 
 var _ net.Conn = (*Stream)(nil)
@@ -28,6 +37,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 	}
 	n, err := s.raw.Read(p)
 	if n > 0 {
+		s.unread.Add(-int64(n))
 		// An error beside bytes concerns only the window. The rest of a complete stream stays readable after the tunnel has ended.
 		return n, nil
 	}
@@ -43,13 +53,31 @@ func (s *Stream) IsIdle() bool {
 	return errors.Is(err, os.ErrDeadlineExceeded) && !s.raw.Session().IsClosed()
 }
 
-// Write blocks while the other end has a full window of unread bytes.
-func (s *Stream) Write(p []byte) (int, error) {
-	if s.isClosed.Load() {
-		return 0, net.ErrClosed
+// Write blocks while the other end has too many unread bytes. At the opener, a deadline doesn't end the wait for room in the backlog.
+func (s *Stream) Write(p []byte) (written int, err error) {
+	for err == nil && written < len(p) {
+		n := len(p) - written
+		if s.backlog != nil {
+			n = s.session.awaitRoom(s.backlog, n)
+		}
+		if s.isClosed.Load() {
+			return written, net.ErrClosed
+		}
+		n, err = s.raw.Write(p[written : written+n])
+		written += n
 	}
-	n, err := s.raw.Write(p)
-	return n, s.netError(err)
+	return written, s.netError(err)
+}
+
+// confirm is called when n bytes of the stream have been passed on.
+func (s *Stream) confirm(n int) {
+	if s.backlog != nil { // only the acceptor confirms
+		return
+	}
+	if s.unconfirmed += n; s.unconfirmed >= minConfirmedBytes {
+		s.session.confirm(s.raw.StreamID(), s.unconfirmed)
+		s.unconfirmed = 0
+	}
 }
 
 // netError converts an error of yamux to the error that users of a net.Conn expect.
@@ -88,6 +116,7 @@ func (s *Stream) Abort() {
 func (s *Stream) end(tellPeer func()) {
 	if s.isClosed.CompareAndSwap(false, true) {
 		_ = s.raw.SetDeadline(time.Unix(1, 0))
+		s.session.removeStream(s)
 		go tellPeer()
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/libp2p/go-yamux/v5"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -114,7 +116,12 @@ func newRoute(t *testing.T, relays int, pair func() (net.Conn, net.Conn)) route 
 
 func (r route) connect(t *testing.T) (caller *tunnel.Stream, server net.Conn) {
 	t.Helper()
-	caller, _, err := r.opener.Open(t.Context(), &limpetv1.PortRequest{Port: "web"})
+	return r.connectTo(t, "ada")
+}
+
+func (r route) connectTo(t *testing.T, key string) (caller *tunnel.Stream, server net.Conn) {
+	t.Helper()
+	caller, _, err := r.opener.Open(t.Context(), &limpetv1.PortRequest{Key: key, Port: "web"})
 	check(t, err)
 	server = <-r.accepted
 	t.Cleanup(func() { _ = server.Close() })
@@ -236,6 +243,112 @@ func TestStalledReaderHoldsOnlyItsWindowAndBlocksNoOtherStream(t *testing.T) {
 
 		check(t, stalled.Close())
 		wantFailure(t, failed)
+	})
+}
+
+// stalledUploads are streams whose servers read nothing.
+type stalledUploads struct {
+	callers []*tunnel.Stream
+	servers []net.Conn
+	sent    atomic.Int64
+}
+
+// start begins an upload of data, and waits until it can't go on.
+func (u *stalledUploads) start(t *testing.T, r route, key string, data []byte) {
+	caller, server := r.connectTo(t, key)
+	u.callers, u.servers = append(u.callers, caller), append(u.servers, server)
+	go func() {
+		n, _ := caller.Write(data)
+		u.sent.Add(int64(n))
+		_ = caller.CloseWrite()
+	}()
+	synctest.Wait()
+}
+
+// abort ends the uploads, and returns the number of bytes that they have sent.
+func (u *stalledUploads) abort() int64 {
+	for _, caller := range u.callers {
+		caller.Abort()
+	}
+	synctest.Wait()
+	return u.sent.Load()
+}
+
+func TestUploadsToAServerThatDoesNotReadShareALimit(t *testing.T) {
+	const uploads, own, forKey = 200, 32 << 10, 4 << 20
+	data := randomBytes(2 << 20)
+	onEachRoute(t, 0, func(t *testing.T, r route) {
+		var stalled, other, later stalledUploads
+		before := heap()
+		for range uploads {
+			stalled.start(t, r, "ada", data)
+		}
+		// A relay holds as much again, and a buffer can have twice the size of its bytes.
+		if held := heap() - before; held > 4*(forKey+uploads*own) {
+			t.Errorf("the tunnels hold %d MiB", held>>20)
+		}
+		wantAll(t, stalled.servers[uploads-1], data) // although the others have borrowed all
+
+		other.start(t, r, "bob", data)
+		if n := other.abort(); n < 512<<10 {
+			t.Errorf("another key could send only %d bytes ahead", n)
+		}
+		stalled.abort()
+		later.start(t, r, "ada", data)
+		if n := later.abort(); n < 512<<10 {
+			t.Errorf("after the stalled uploads have ended, their key could send only %d bytes ahead", n)
+		}
+	})
+}
+
+func TestStalledKeysShareALimit(t *testing.T) {
+	const keys, each, own, forAll = 20, 10, 32 << 10, 32 << 20
+	data := randomBytes(1 << 20)
+	testkit.AtOnce(t, func(t *testing.T) {
+		r := newRoute(t, 0, net.Pipe)
+		var stalled stalledUploads
+		for i := range keys * each {
+			stalled.start(t, r, strings.Repeat("k", i/each), data)
+		}
+		wantAll(t, stalled.servers[keys*each-1], data)
+		if n := stalled.abort() - int64(len(data)); n > forAll+keys*each*own {
+			t.Errorf("the callers have sent %d MiB that nobody reads", n>>20)
+		}
+	})
+}
+
+// Workers of 0.4.0 don't confirm the bytes that they have passed on.
+func TestAcceptorWithoutConfirmationsGetsAllBytes(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		opener, err := tunnel.NewOpener(near)
+		check(t, err)
+		acceptor, err := yamux.Server(far, nil, nil)
+		check(t, err)
+		defer func() { _, _ = acceptor.Close(), opener.Close() }()
+		data := randomBytes(5 << 20)
+		go func() {
+			if caller, _, err := opener.Open(t.Context(), &limpetv1.PortRequest{}); err == nil {
+				_, _ = caller.Write(data)
+				_ = caller.Close()
+			}
+		}()
+		server, err := acceptor.AcceptStream()
+		check(t, err)
+		const emptyRequest, connected = "\x00\x00\x00\x00", "\x00\x00\x00\x02\x08\x01"
+		_, err = io.WriteString(server, connected)
+		check(t, err)
+		wantAll(t, server, append([]byte(emptyRequest), data...))
+	})
+}
+
+func TestAnswerCanHaveTheOutputOfEightPorts(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		want := &limpetv1.PortAnswer{Ports: slices.Repeat([]*limpetv1.PortStatus{{Output: strings.Repeat("x", 64<<10)}}, 8)}
+		tun := newTunnel(t, func(context.Context, *limpetv1.PortRequest) (*limpetv1.PortAnswer, net.Conn) { return want, nil })
+		if _, got, err := tun.opener.Open(t.Context(), &limpetv1.PortRequest{WithOutput: true}); err != nil || !proto.Equal(got, want) {
+			t.Errorf("got %d bytes and the error %v", proto.Size(got), err)
+		}
 	})
 }
 
@@ -398,14 +511,15 @@ func TestRefusalOfUploadArrives(t *testing.T) {
 	}
 }
 
+func heap() int64 {
+	runtime.GC()
+	runtime.GC() // the second collection empties the pools
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
+}
+
 func TestIdleStreamsHoldNoLargeBuffer(t *testing.T) {
-	heap := func() int64 {
-		runtime.GC()
-		runtime.GC() // the second collection empties the pools
-		var stats runtime.MemStats
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
 	for name, pair := range map[string]func() (net.Conn, net.Conn){"pipe": net.Pipe, "tcp": tcpPairs(t)} {
 		const streams = 200
 		r, data, before := newRoute(t, 0, pair), make([]byte, 20_000), heap()
