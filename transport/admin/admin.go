@@ -44,7 +44,7 @@ type Config struct {
 	// CountWatchers returns the number of a key's watchers at all nodes, and whether a node has not reported its number. It can be nil.
 	CountWatchers func(context.Context, state.KeyID) (watchers int64, isIncomplete bool)
 	// DescribePorts asks the worker of a key about the ports of its instance. It can be nil.
-	DescribePorts func(context.Context, state.KeyID) ([]*limpetv1.PortStatus, error)
+	DescribePorts func(ctx context.Context, key state.KeyID, withOutput bool) ([]*limpetv1.PortStatus, error)
 	// IsInGossip reports whether this node's gossip has had a worker's process of this name. It can be nil.
 	IsInGossip func(process string) bool
 	// Calls records the statistics of classes. If it is nil, they count only the calls that are in memory during requests.

@@ -136,7 +136,7 @@ func (s *Service) addPorts(ctx context.Context, v state.View, id state.KeyID, ou
 	return cpubudget.Wait(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, describePortsTimeout)
 		defer cancel()
-		ports, err := s.cfg.DescribePorts(ctx, id)
+		ports, err := s.cfg.DescribePorts(ctx, id, false)
 		switch {
 		case err != nil && ctx.Err() != nil:
 			out.PortsError = "the worker hasn't answered within " + describePortsTimeout.String()

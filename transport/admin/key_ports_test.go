@@ -50,7 +50,7 @@ func newPortKey(t *testing.T) *portKey {
 	n := k.cluster.Nodes[0]
 	k.admin = admin.New(admin.Config{
 		Backend: n, Hub: n.Hub, Now: k.cluster.Wall, Explainer: explain.Explainer{},
-		DescribePorts: func(ctx context.Context, _ state.KeyID) ([]*limpetv1.PortStatus, error) { return k.answer(ctx) },
+		DescribePorts: func(ctx context.Context, _ state.KeyID, _ bool) ([]*limpetv1.PortStatus, error) { return k.answer(ctx) },
 	})
 	putLoadMethod(k.servedClass, "chat")
 	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{Space: "chat", Ports: &limpetv1.PortOptions{}}}})

@@ -3,8 +3,9 @@ package port
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -20,6 +21,9 @@ import (
 // For the same reason, a request doesn't just wait for the end of the load call. That call can stand in line behind a long
 // method, which has loaded the instance long ago. So one of the waiting requests tries again at each tick, and wakes the others
 // when it gets an answer.
+//
+// A leaving key waits for its open requests, and new requests wait for the next instance. That would be a deadlock for a server that
+// requests another port of its own key. Nothing identifies such a request, so mayBeAwaited admits all that could be one.
 
 const (
 	// MaxWait limits the time until a request has its connection.
@@ -28,6 +32,8 @@ const (
 	retryInterval = 100 * time.Millisecond
 	// maxFutileLoads is the number of completed loads after which a request stops waiting for an instance.
 	maxFutileLoads = 3
+	// outputDelay lets the last lines of a server that has crashed arrive at its worker. They can be slower than the end of a connection.
+	outputDelay = 50 * time.Millisecond
 )
 
 // obstacle is the reason why a try has brought neither a connection nor an error.
@@ -37,6 +43,7 @@ const (
 	noObstacle obstacle = iota
 	needsLoad
 	isLeaving
+	isInGrace // the key leaves after its open requests, and a load would only reach the old instance
 	lacksTunnel
 	isSlow // the worker has not answered in time
 )
@@ -78,7 +85,7 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 		}
 		worker, why = at, met
 		switch {
-		case why == lacksTunnel || why == isSlow:
+		case why == lacksTunnel || why == isSlow || why == isInGrace:
 		case loads.failed > before.failed:
 			return loads.lastFailure
 		case why == needsLoad && loads.completed >= before.completed+maxFutileLoads:
@@ -95,6 +102,7 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 			return err
 		}
 	}
+	g.expectReturn(key)
 	return g.waitError(x, timeoutError(g.describeObstacle(x, key, why, worker)))
 }
 
@@ -113,10 +121,13 @@ func (g *Gateway) waitError(x *exchange, err error) error {
 func (g *Gateway) tryConnect(ctx context.Context, x *exchange) (state.WorkerID, obstacle, error) {
 	found, ok := fsm.FindInstance(g.cfg.Backend.View(), x.to.Key)
 	id := instanceID{x.to.Key, found.Worker, found.Fence}
+	x.isLate = found.IsInGrace && g.mayBeAwaited(ctx, x, found)
 	switch {
 	case !ok || !found.HasPorts:
 		return found.Worker, needsLoad, nil
-	case found.IsLeaving:
+	case found.IsInGrace && !x.isLate:
+		return found.Worker, isInGrace, nil
+	case found.IsLeaving && !x.isLate:
 		return found.Worker, isLeaving, nil
 	case g.reuseConn(x, id):
 		return found.Worker, noObstacle, nil
@@ -137,6 +148,17 @@ func (g *Gateway) tryConnect(ctx context.Context, x *exchange) (state.WorkerID, 
 	return found.Worker, lacksTunnel, nil
 }
 
+// mayBeAwaited reports whether an open request of a leaving instance may wait for x: x has a token and is no WebSocket, a request from
+// before the leaving is still open, and another port has a connection. The open request can be at any node, so the first fact
+// comes from the nodes' reports, and the second from the worker.
+func (g *Gateway) mayBeAwaited(ctx context.Context, x *exchange, found fsm.Instance) bool {
+	if x.to.IsPublic || x.r.Header["Upgrade"] != nil || !found.HasActiveTraffic {
+		return false
+	}
+	ports, _ := g.Describe(ctx, x.to.Key, false) // without an answer, the request waits
+	return slices.ContainsFunc(ports, func(p *limpetv1.PortStatus) bool { return p.GetName() != x.to.Port && p.GetConnections() > 0 })
+}
+
 // dial opens a connection to an instance. If the answer is CONNECTED, x has the connection.
 func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) *limpetv1.PortAnswer {
 	inst, via := g.beginDial(id)
@@ -149,11 +171,11 @@ func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) *limpetv
 		return answer
 	}
 	// The worker can take seconds to start the server, and the key may have left meanwhile.
-	if found, ok := fsm.FindInstance(g.cfg.Backend.View(), id.key); !ok || !id.matches(found) || found.IsLeaving {
+	if found, ok := fsm.FindInstance(g.cfg.Backend.View(), id.key); !ok || !id.matches(found) || (found.IsLeaving && !x.isLate) {
 		stream.Abort()
 		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}
 	}
-	conn := newServerConn(g, inst, stream, x.to.Port, answer)
+	conn := newServerConn(inst, stream, x.to.Port, answer)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	inst.via = via
@@ -219,37 +241,55 @@ func (g *Gateway) describeObstacle(x *exchange, key *keyUse, why obstacle, worke
 	switch why { //nolint:exhaustive // the other obstacles wait for a load
 	case lacksTunnel:
 		return noTunnelText(worker)
+	case isInGrace:
+		return "the key leaves worker " + string(worker) + " after its open requests, which get their port's grace"
 	case isSlow:
 		return "worker " + string(worker) + " has not connected the request to its server"
 	default:
-		return g.describeLoad(key) + g.describeProblems(x, key)
+		return g.describeLoad(key) + g.describeProblems(x)
 	}
 }
 
-// describeProblems returns a suffix for an error that names the servers which a load still waits for. Tickets get no details.
-// Thousands of requests can time out together, so they share one answer of the worker.
-func (g *Gateway) describeProblems(x *exchange, key *keyUse) string {
-	if x.to.IsPublic || g.waitError(x, nil) != nil {
-		return ""
-	}
-	g.mu.Lock()
-	if now := g.now(); key.problems == nil || now-key.problemsAt >= retryAfterWait {
-		key.problems, key.problemsAt = sync.OnceValue(func() string { return g.askForProblems(key.id) }), now
-	}
-	problems := key.problems
-	g.mu.Unlock()
-	return problems()
-}
-
-func (g *Gateway) askForProblems(key state.KeyID) string {
+// describeProblems returns a suffix for an error that names the servers which a load still waits for.
+func (g *Gateway) describeProblems(x *exchange) string {
 	var suffix strings.Builder
-	ports, _ := g.Describe(g.stopping, key) // without an answer, the error only lacks this part
-	for _, p := range ports {
+	for _, p := range g.describeForError(x, false) {
 		if p.GetProblem() != "" {
 			suffix.WriteString("; port " + input.Shorten(p.GetName()) + ": " + input.ShortenError(input.Clean(p.GetProblem())))
 		}
 	}
 	return suffix.String()
+}
+
+// describeOutput returns a suffix for an error, with the last lines of the server that has failed x.
+func (g *Gateway) describeOutput(x *exchange) string {
+	const maxBytes = 4 << 10
+	for _, p := range g.describeForError(x, true) {
+		if output := p.GetOutput(); p.GetName() == x.to.Port && output != "" {
+			if len(output) > maxBytes {
+				output = output[len(output)-maxBytes:]
+				output = output[strings.IndexByte(output[:maxBytes-1], '\n')+1:]
+			}
+			return ". Its last output:\n" + strings.TrimRight(output, "\n")
+		}
+	}
+	return ""
+}
+
+// describeForError returns the ports of the instance for the details of an error. It returns nil if the caller gets no details, or the
+// worker doesn't answer. Thousands of requests can fail together, so they share one answer.
+func (g *Gateway) describeForError(x *exchange, withOutput bool) []*limpetv1.PortStatus {
+	if x.to.IsPublic || x.r.Context().Err() != nil || g.stopping.Err() != nil {
+		return nil
+	}
+	shared, _, _ := g.descriptions.Do(fmt.Sprint(withOutput, " ", x.to.Key), func() (any, error) {
+		if withOutput {
+			g.sleep(outputDelay)
+		}
+		return g.Describe(g.stopping, x.to.Key, withOutput)
+	})
+	ports, _ := shared.([]*limpetv1.PortStatus)
+	return ports
 }
 
 func noTunnelText(worker state.WorkerID) string {

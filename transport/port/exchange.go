@@ -6,23 +6,24 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log"
 	"maps"
-	"net"
 	"net/http"
-	"net/http/httputil"
+	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	pool "github.com/libp2p/go-buffer-pool"
+	"golang.org/x/net/http/httpguts"
+
 	"github.com/limpet-dev/limpet/internal/net/tunnel"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
-// [httputil.ReverseProxy] copies a request and its answer, but the exchange is its transport. [http.Transport] would repeat some
-// requests on a broken connection, and would need two more goroutines and two buffers for each connection.
+// net/http writes the request and parses the answer, but neither its Transport nor its ReverseProxy fits. The Transport repeats some
+// requests on a broken connection, and needs two more goroutines for each. The ReverseProxy keeps buffers for idle streams and WebSockets.
 //
 // A request without a body runs on the handler's goroutine alone. A body gets a goroutine, because a server may answer before it has
 // read all of it. To cut an exchange, any goroutine cancels its context; interrupt then unblocks each read and write.
@@ -32,41 +33,17 @@ const (
 	maxAnswerHeaderBytes = 256 << 10
 	// cutWriteTimeout is the time for the last bytes to a caller whose connection is cut.
 	cutWriteTimeout = time.Second
-
-	// Short answers and server-sent events get a small buffer, because a stream of events keeps it while it is idle.
-	smallBufferSize = 4 << 10
-	// An answer of unknown length can be a download or an idle stream.
-	mediumBufferSize = 32 << 10
-	largeBufferSize  = tunnel.FrameDataBytes
 )
 
-//nolint:gochecknoglobals // pools of buffers, and a logger without a state
+//nolint:gochecknoglobals // pools of buffers
 var (
-	readers       = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
-	writers       = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
-	smallBuffers  = sync.Pool{New: func() any { return new(make([]byte, smallBufferSize)) }}
-	mediumBuffers = sync.Pool{New: func() any { return new(make([]byte, mediumBufferSize)) }}
-	largeBuffers  = sync.Pool{New: func() any { return new(make([]byte, largeBufferSize)) }}
-	// silentLog keeps servers from filling the node's log with their broken answers.
-	silentLog = log.New(io.Discard, "", 0)
+	readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
+	writers = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
 )
-
-// buffersFor returns the pool for a body with a length, which is negative if it is unknown.
-func buffersFor(length int64) *sync.Pool {
-	switch {
-	case length >= largeBufferSize:
-		return &largeBuffers
-	case length < 0 || length > smallBufferSize:
-		return &mediumBuffers
-	}
-	return &smallBuffers
-}
 
 var (
 	errHeadersTooLarge = fmt.Errorf("its headers have more than %d bytes", maxAnswerHeaderBytes)
 	errUnwantedUpgrade = errors.New("it has switched to a protocol that the request has not asked for")
-	// errUpgraded takes a WebSocket away from the reverse proxy, which would keep two large buffers for it.
-	errUpgraded = errors.New("the connection has become a WebSocket")
 )
 
 // The phases of an exchange.
@@ -76,109 +53,7 @@ const (
 	isWebSocket
 )
 
-// serverConn is a connection to one port of an instance.
-type serverConn struct {
-	g      *Gateway
-	inst   *instance
-	stream *tunnel.Stream
-	port   string
-	server serverAddress
-	grace  time.Duration
-
-	idleSince   time.Duration
-	lastTraffic atomic.Int64
-	hasSent     atomic.Bool // whether a byte of the current request was sent
-	// readEnded is the time since which received bytes are being passed on, and writeBegan the start of a write in progress. Else they are 0.
-	readEnded, writeBegan atomic.Int64
-	largeBuffers          atomic.Int32 // that the current request has borrowed
-	// headerBytesLeft limits reads until the headers of the answer are complete. It is negative after that.
-	headerBytesLeft int
-}
-
-func newServerConn(g *Gateway, inst *instance, stream *tunnel.Stream, port string, answer *limpetv1.PortAnswer) *serverConn {
-	var status *limpetv1.PortStatus
-	if ports := answer.GetPorts(); len(ports) > 0 {
-		status = ports[0]
-	}
-	return &serverConn{
-		g: g, inst: inst, stream: stream, port: port, server: newServerAddress(status),
-		grace: time.Duration(min(max(status.GetGraceMs(), 0), limpetv1.MaxPortGrace.Milliseconds())) * time.Millisecond,
-	}
-}
-
-// Read returns bytes only if their instance is still the current one after they have arrived.
-func (c *serverConn) Read(b []byte) (int, error) {
-	if c.headerBytesLeft == 0 {
-		return 0, errHeadersTooLarge
-	}
-	c.readEnded.Store(0)
-	n, err := c.stream.Read(b)
-	if n == 0 {
-		return 0, err
-	}
-	now := c.g.now()
-	if stale := c.g.checkCurrent(c.inst.id, now); stale != nil {
-		return 0, stale
-	}
-	if c.headerBytesLeft > 0 {
-		c.headerBytesLeft = max(0, c.headerBytesLeft-n)
-	}
-	c.recordTraffic(now)
-	c.readEnded.Store(int64(max(now, 1)))
-	c.g.metrics.BytesOut.Add(float64(n))
-	return n, err
-}
-
-// Write implements [io.Writer].
-func (c *serverConn) Write(b []byte) (int, error) {
-	c.writeBegan.Store(int64(max(c.g.now(), 1)))
-	n, err := c.stream.Write(b)
-	c.writeBegan.Store(0)
-	if n > 0 {
-		c.hasSent.Store(true)
-		c.recordTraffic(c.g.now())
-		c.g.metrics.BytesIn.Add(float64(n))
-	}
-	return n, err
-}
-
-// ReadFrom sends each part of a body at once. Without it, a [bufio.Writer] would wait until its buffer is full.
-//
-// [tunnel.Copy] would never keep its large buffer here, because the buffer of net/http cuts each read after a small one short.
-func (c *serverConn) ReadFrom(body io.Reader) (int64, error) {
-	pool := &largeBuffers
-	if limited, ok := body.(*io.LimitedReader); ok {
-		pool = buffersFor(limited.N)
-	}
-	buffer := c.borrowBuffer(pool)
-	defer c.returnBuffer(pool, buffer)
-	return io.CopyBuffer(struct{ io.Writer }{c}, body, *buffer)
-}
-
-func (c *serverConn) borrowBuffer(pool *sync.Pool) *[]byte {
-	if pool == &largeBuffers {
-		c.largeBuffers.Add(1)
-	}
-	return pool.Get().(*[]byte) //nolint:forcetypeassert // the pool has one type
-}
-
-func (c *serverConn) returnBuffer(pool *sync.Pool, buffer *[]byte) {
-	if pool == &largeBuffers {
-		c.largeBuffers.Add(-1)
-	}
-	pool.Put(buffer)
-}
-
-func (c *serverConn) recordTraffic(now time.Duration) {
-	now = max(now, 1) // 0 means never
-	c.lastTraffic.Store(int64(now))
-	c.inst.lastTraffic.Store(int64(now))
-	if !c.inst.isActive.Load() && !c.inst.isActive.Swap(true) {
-		c.g.wake()
-	}
-}
-
-// exchange is one request with its answer or its WebSocket.
+// exchange is one request with its answer or its WebSocket. Its methods Read and Write use the connection to the server.
 type exchange struct {
 	g  *Gateway
 	w  http.ResponseWriter
@@ -188,20 +63,26 @@ type exchange struct {
 	ctx context.Context //nolint:containedctx // the life of the exchange
 	cut context.CancelCauseFunc
 
-	conn  atomic.Pointer[serverConn]
-	phase atomic.Int32
+	// These fields don't change after attach. isLate is true if the instance was already leaving then.
+	conn   *serverConn
+	isLate bool
 
-	reader  *bufio.Reader
-	answer  *http.Response
-	body    answerBody
-	upload  *upload // nil without a body
-	buffer  *[]byte
-	buffers *sync.Pool
-	err     error // from the reverse proxy
+	// The upkeep uses these fields while the exchange runs.
+	phase              atomic.Int32
+	isEnding           atomic.Bool
+	toCaller, toServer stallClock
 
-	// mu keeps interrupt from using w after the exchange has ended.
-	mu     sync.Mutex
-	isOver bool
+	// Only the goroutine that receives the answer uses these fields.
+	reader *bufio.Reader
+	// headerBytesLeft limits reads until the headers of the answer are complete. It is negative after that.
+	headerBytesLeft int
+	upload          *upload // nil without a body
+	// isComplete is true after the whole answer, and isLast if the connection must end with this exchange.
+	isComplete, isLast bool
+	interrupted        sync.WaitGroup
+
+	// Only the goroutine that sends the request uses these fields, until it has ended.
+	hasSent, hasLargeBuffer bool
 }
 
 func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, to *Request) *exchange {
@@ -220,76 +101,75 @@ func (x *exchange) checkCaller() error {
 	return nil
 }
 
-// wasSent reports whether the server may have seen the request, or a part of its body is used up.
-func (x *exchange) wasSent() bool {
-	return x.conn.Load().hasSent.Load() || (x.upload != nil && x.upload.isTouched.Load())
-}
-
 // run sends the request on the connection, and copies the answer. It returns an error only if the caller has no answer yet.
+// An error that is no failure comes from the server or its connection.
 func (x *exchange) run() error {
-	conn := x.conn.Load()
 	x.reader = readers.Get().(*bufio.Reader) //nolint:forcetypeassert // the pool has one type
-	x.reader.Reset(conn)
+	x.reader.Reset(x)
+	x.interrupted.Add(1)
 	defer x.finish(context.AfterFunc(x.ctx, x.interrupt))
-	proxy := httputil.ReverseProxy{
-		Rewrite:   func(p *httputil.ProxyRequest) { rewriteRequest(p.Out, p.In, x.to, conn.server) },
-		Transport: x, ModifyResponse: x.editAnswer, BufferPool: x, ErrorLog: silentLog,
-		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { x.err = err },
+
+	answer, err := x.roundTrip(x.newRequest())
+	if err == nil {
+		err = x.editAnswer(answer)
 	}
-	proxy.ServeHTTP(x.w, x.r)
-	switch _, isOwn := errors.AsType[*failure](x.err); {
-	case x.err == nil:
-		return nil
-	case errors.Is(x.err, errUpgraded):
-		return x.runWebSocket()
-	case isOwn:
-		return x.err
-	case x.ctx.Err() != nil:
+	switch _, isOwn := errors.AsType[*failure](err); {
+	case err != nil && !isOwn && x.ctx.Err() != nil:
 		if why, ok := errors.AsType[*failure](context.Cause(x.ctx)); ok {
 			return why
 		}
 		return errCallerLeft
-	case errors.Is(x.err, io.EOF) || errors.Is(x.err, io.ErrUnexpectedEOF):
-		return serverError("it has closed the connection without a complete answer")
+	case err != nil:
+		return err
+	case answer.StatusCode == http.StatusSwitchingProtocols:
+		return x.runWebSocket(answer.Header)
 	}
-	return serverError(x.err.Error())
+	if err := x.sendAnswer(answer); err != nil {
+		if isCut(err) {
+			x.cut(err)
+		}
+		panic(http.ErrAbortHandler)
+	}
+	x.isComplete, x.isLast = true, x.isLast || answer.Close
+	return nil
 }
 
 // interrupt unblocks the reads and writes of an exchange that was cut, or whose caller has left.
 func (x *exchange) interrupt() {
-	x.mu.Lock()
-	isOver := x.isOver
-	if !isOver && x.phase.Load() != isWebSocket { // a WebSocket has taken the connection away from w
+	defer x.interrupted.Done()
+	x.awaitTurnToEnd()
+	if x.phase.Load() != isWebSocket { // a WebSocket sets its own deadlines
 		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(cutWriteTimeout))
 	}
-	x.mu.Unlock()
-	if !isOver {
-		x.conn.Load().stream.Abort()
-	}
+	x.conn.stream.Abort()
 }
 
 // finish keeps the connection for another request if both sides have sent exactly one whole message, and otherwise closes it.
+//
+// It first waits for interrupt, which could otherwise set a deadline for the caller's next request. It waits for the upload last,
+// because only the end of the connection unblocks the upload's write.
 func (x *exchange) finish(stopInterrupt func() bool) {
-	isIntact := stopInterrupt()
-	x.mu.Lock()
-	x.isOver = true
-	x.mu.Unlock()
-	if x.phase.Load() != awaitsAnswer && isCut(context.Cause(x.ctx)) {
+	isIntact, phase := stopInterrupt(), x.phase.Load()
+	if !isIntact {
+		x.interrupted.Wait()
+	}
+	if phase != awaitsAnswer && isCut(context.Cause(x.ctx)) {
 		x.g.metrics.Cuts.Inc()
 	}
 	x.cut(nil)
-	conn := x.conn.Load()
-	isComplete := isIntact && x.body.isAtEnd && x.upload.isSent()
-	if !x.g.detach(x, isComplete && !x.answer.Close && !x.isLastOnConnection() && x.reader.Buffered() == 0) {
-		if isComplete || (isIntact && x.phase.Load() == isWebSocket) {
-			_ = conn.stream.Close()
-		} else {
-			conn.stream.Abort()
-		}
+	isComplete := isIntact && x.isComplete && x.upload.isSent()
+	switch isKept := x.g.detach(x, isComplete && !x.isLast && x.reader.Buffered() == 0); {
+	case isKept:
+	case isComplete || (isIntact && phase == isWebSocket):
+		_ = x.conn.stream.Close()
+	default:
+		x.conn.stream.Abort()
 	}
-	x.upload.stop(x.w)
+	if x.upload.stop() {
+		x.hasSent = true // another attempt would lack a part of the body
+	}
 	x.releaseReader()
-	if !isIntact && x.phase.Load() == awaitsAnswer { // another attempt may follow
+	if !isIntact && phase == awaitsAnswer { // another attempt may follow
 		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Time{})
 	}
 }
@@ -302,23 +182,60 @@ func (x *exchange) releaseReader() {
 	}
 }
 
-// RoundTrip implements [http.RoundTripper]. It returns the final answer, and passes interim answers to the caller.
-func (x *exchange) RoundTrip(out *http.Request) (*http.Response, error) {
-	conn := x.conn.Load()
-	if x.ctx.Err() != nil {
-		return nil, x.ctx.Err()
+// newRequest returns the request for the server, without its body.
+func (x *exchange) newRequest() *http.Request {
+	in, h := x.r.Header, x.r.Header.Clone()
+	if h == nil {
+		h = http.Header{}
 	}
-	if out.Body != nil {
-		x.startUpload(out)
-	} else if err := writeRequest(conn, out); err != nil {
+	removeConnectionHeaders(h)
+	if httpguts.HeaderValuesContainsToken(in["Te"], "trailers") {
+		h.Set("Te", "trailers")
+	}
+	if upgrade := in.Get("Upgrade"); upgrade != "" && httpguts.HeaderValuesContainsToken(in["Connection"], "Upgrade") {
+		h.Set("Connection", "Upgrade")
+		h.Set("Upgrade", upgrade)
+	}
+	if h["User-Agent"] == nil {
+		h["User-Agent"] = nil // otherwise, net/http would name itself
+	}
+	out := &http.Request{Method: x.r.Method, URL: &url.URL{}, Header: h, ContentLength: x.r.ContentLength, TransferEncoding: x.r.TransferEncoding}
+	rewriteRequest(out, x.r, x.to, x.conn.server)
+	return out
+}
+
+// removeConnectionHeaders removes the headers that concern only one connection (RFC 9110, section 7.6.1).
+func removeConnectionHeaders(h http.Header) {
+	for _, names := range h["Connection"] {
+		for name := range strings.SplitSeq(names, ",") {
+			h.Del(strings.TrimSpace(name))
+		}
+	}
+	for _, name := range [...]string{
+		"Connection", "Proxy-Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
+	} {
+		delete(h, name)
+	}
+}
+
+// roundTrip sends a request, passes interim answers to the caller, and returns the final answer.
+func (x *exchange) roundTrip(out *http.Request) (*http.Response, error) {
+	if err := x.ctx.Err(); err != nil {
 		return nil, err
 	}
-	conn.headerBytesLeft = maxAnswerHeaderBytes
+	if out.ContentLength != 0 {
+		x.startUpload(out)
+	} else if err := x.writeRequest(out); err != nil {
+		return nil, err
+	}
+	x.headerBytesLeft = maxAnswerHeaderBytes
 	for {
 		answer, err := http.ReadResponse(x.reader, out)
 		switch {
-		case err != nil && conn.headerBytesLeft == 0:
+		case err != nil && x.headerBytesLeft == 0:
 			return nil, errHeadersTooLarge
+		case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
+			return nil, errors.New("it has closed the connection without a complete answer")
 		case err != nil:
 			return nil, err
 		case answer.StatusCode < http.StatusContinue:
@@ -326,7 +243,7 @@ func (x *exchange) RoundTrip(out *http.Request) (*http.Response, error) {
 		case answer.StatusCode == http.StatusSwitchingProtocols && (out.Header["Upgrade"] == nil || !strings.EqualFold(answer.Header.Get("Upgrade"), "websocket")):
 			return nil, errUnwantedUpgrade
 		case answer.StatusCode >= http.StatusOK || answer.StatusCode == http.StatusSwitchingProtocols:
-			conn.headerBytesLeft = -1
+			x.headerBytesLeft = -1
 			return answer, nil
 		case answer.StatusCode != http.StatusContinue && x.r.ProtoAtLeast(1, 1):
 			x.sendInterimAnswer(answer)
@@ -334,9 +251,9 @@ func (x *exchange) RoundTrip(out *http.Request) (*http.Response, error) {
 	}
 }
 
-func writeRequest(conn *serverConn, out *http.Request) error {
+func (x *exchange) writeRequest(out *http.Request) error {
 	w := writers.Get().(*bufio.Writer) //nolint:forcetypeassert // the pool has one type
-	w.Reset(conn)
+	w.Reset(x)
 	err := out.Write(w)
 	if err == nil {
 		err = w.Flush()
@@ -348,7 +265,7 @@ func writeRequest(conn *serverConn, out *http.Request) error {
 
 // sendInterimAnswer passes on an answer such as 103, and keeps the headers that w has for the final answer.
 func (x *exchange) sendInterimAnswer(answer *http.Response) {
-	if mapAnswer(answer.Header, x.r, x.to, x.conn.Load().server) != nil {
+	if mapAnswer(answer.Header, x.r, x.to, x.conn.server) != nil {
 		return
 	}
 	x.filter(answer.Header)
@@ -368,12 +285,14 @@ func (x *exchange) filter(h http.Header) {
 	}
 }
 
-// editAnswer prepares the final answer for the caller.
+// editAnswer prepares the headers of the final answer for the caller. The server's header Connection acts first, because it could
+// otherwise remove the headers that the node adds.
 func (x *exchange) editAnswer(answer *http.Response) error {
-	source := answer.Body
-	answer.Body = http.NoBody // after an error, the reverse proxy closes the body, which would read all of it
 	h := answer.Header
-	if err := mapAnswer(h, x.r, x.to, x.conn.Load().server); err != nil {
+	if answer.StatusCode != http.StatusSwitchingProtocols {
+		removeConnectionHeaders(h)
+	}
+	if err := mapAnswer(h, x.r, x.to, x.conn.server); err != nil {
 		return err
 	}
 	filterAnswer(h, x.to)
@@ -385,147 +304,123 @@ func (x *exchange) editAnswer(answer *http.Response) error {
 	if x.to.EditAnswer != nil {
 		x.to.EditAnswer(h)
 	}
-	x.answer = answer
-	if answer.StatusCode == http.StatusSwitchingProtocols {
-		return errUpgraded
-	}
-	if h["Content-Type"] == nil {
-		x.w.Header()["Content-Type"] = nil // otherwise, net/http would guess a type
-	}
-	if x.upload != nil && !x.upload.isRead.Load() {
-		closeAfterAnswer(x.w, x.r)
-	}
-	isEvents := strings.Contains(strings.ToLower(h.Get("Content-Type")), "text/event-stream")
-	x.buffers = buffersFor(answer.ContentLength)
-	if isEvents || source == http.NoBody {
-		x.buffers = &smallBuffers
-	}
-	// The reverse proxy itself flushes events and answers of unknown length.
-	x.body = answerBody{x: x, source: source, mustFlush: !isEvents && answer.ContentLength > 0 && source != http.NoBody}
-	answer.Body = &x.body
-	x.phase.Store(copiesAnswer)
-	x.g.metrics.CountRequest(metrics.PortAnswered)
 	return nil
 }
 
-// Get implements [httputil.BufferPool].
-func (x *exchange) Get() []byte {
-	x.buffer = x.conn.Load().borrowBuffer(x.buffers)
-	return *x.buffer
-}
-
-// Put implements [httputil.BufferPool].
-func (x *exchange) Put([]byte) { x.conn.Load().returnBuffer(x.buffers, x.buffer) }
-
-// answerBody is the body of a final answer.
-type answerBody struct {
-	x      *exchange
-	source io.Reader
-	// mustFlush makes the caller get all earlier bytes before a read that may wait. So a short answer needs only one write.
-	mustFlush bool
-	isAtEnd   bool
-}
-
-// Read implements [io.Reader].
-func (b *answerBody) Read(p []byte) (int, error) {
-	x := b.x
-	if b.mustFlush && x.reader.Buffered() == 0 {
-		if err := http.NewResponseController(x.w).Flush(); err != nil {
-			return 0, err
+// sendAnswer sends the final answer to the caller.
+func (x *exchange) sendAnswer(answer *http.Response) error {
+	h := x.w.Header()
+	if x.upload != nil && x.upload.state.Load() != isRead {
+		closeAfterAnswer(x.w, x.r)
+	}
+	for name, values := range answer.Header {
+		if h[name] != nil {
+			values = slices.Concat(h[name], values)
+		}
+		h[name] = values
+	}
+	if answer.Header["Content-Type"] == nil {
+		h["Content-Type"] = nil // otherwise, net/http would guess a type
+	}
+	if len(answer.Trailer) > 0 {
+		h.Set("Trailer", strings.Join(slices.Sorted(maps.Keys(answer.Trailer)), ", "))
+	}
+	x.phase.Store(copiesAnswer)
+	x.g.metrics.CountRequest(metrics.PortAnswered)
+	x.w.WriteHeader(answer.StatusCode)
+	if err := x.copyBody(answer); err != nil {
+		return err
+	}
+	if len(answer.Trailer) > 0 {
+		x.filter(answer.Trailer)
+		for name, values := range answer.Trailer {
+			h[http.TrailerPrefix+name] = values
 		}
 	}
-	n, err := b.source.Read(p)
-	switch {
-	case err == nil:
-	case err != io.EOF:
-		if isCut(err) {
-			x.cut(err)
+	return nil
+}
+
+// copyBody copies the body of an answer. The caller gets all earlier bytes before each read that may wait, so events aren't delayed,
+// and a short answer still needs only one write. The buffer is borrowed after the wait, so an idle stream holds none.
+func (x *exchange) copyBody(answer *http.Response) error {
+	if answer.Body == http.NoBody {
+		return nil
+	}
+	for {
+		if x.reader.Buffered() == 0 || answer.ContentLength < 0 { // a read can also wait in the middle of a chunk
+			if err := http.NewResponseController(x.w).Flush(); err != nil {
+				return err
+			}
 		}
-	default:
-		b.isAtEnd = true
-		if len(x.answer.Trailer) > 0 {
-			x.filter(x.answer.Trailer)
+		if x.reader.Buffered() == 0 {
+			_, _ = x.Read(nil) // the next read returns the error again
+		}
+		buffer := borrowBuffer(answer.ContentLength)
+		n, readErr := answer.Body.Read(buffer)
+		var err error
+		if n > 0 {
+			_, err = x.w.Write(buffer[:n])
+		}
+		pool.Put(buffer)
+		switch {
+		case err != nil || readErr == io.EOF:
+			return err
+		case readErr != nil:
+			return readErr
 		}
 	}
+}
+
+// usualBufferSize is for a body of unknown length, whose reads can wait with their buffer.
+const usualBufferSize = 32 << 10
+
+// borrowBuffer returns a buffer for a body with a length, which is negative if it is unknown. The rates of uploads and downloads
+// need buffers as large as a frame of the tunnel.
+func borrowBuffer(length int64) []byte {
+	if length <= 0 {
+		length = usualBufferSize
+	}
+	return pool.Get(int(min(length, tunnel.FrameDataBytes)))
+}
+
+// Read returns the server's bytes only if their instance is still the current one. The check follows the read, because a frozen
+// worker can answer long after its key has moved. With an empty b, Read only waits for bytes.
+func (x *exchange) Read(b []byte) (int, error) {
+	if x.headerBytesLeft == 0 {
+		return 0, errHeadersTooLarge
+	}
+	x.toCaller.stop()
+	n, err := x.conn.stream.Read(b)
+	if n == 0 {
+		return 0, err
+	}
+	now := x.g.now()
+	if stale := x.g.checkCurrent(x.conn.inst.id, now); stale != nil {
+		return 0, stale
+	}
+	if x.headerBytesLeft > 0 {
+		x.headerBytesLeft = max(0, x.headerBytesLeft-n)
+	}
+	x.toCaller.start(now)
+	x.g.recordTraffic(x.conn.inst, now)
+	x.g.metrics.BytesOut.Add(float64(n))
 	return n, err
 }
 
-// Close does nothing, because finish decides about the connection.
-func (*answerBody) Close() error { return nil }
-
-// upload is the body of a request, which a goroutine sends.
-type upload struct {
-	x                            *exchange
-	source                       io.Reader
-	isTouched, isRead, isStopped atomic.Bool
-	done                         chan struct{}
-	err                          error // valid when done is closed
-}
-
-// isLastOnConnection reports whether the request has a stranger's body. A server that answers without reading the body could
-// otherwise take it for the next request, with any Limpet-User, and send that answer to another user.
-func (x *exchange) isLastOnConnection() bool { return x.upload != nil && x.to.IsPublic }
-
-func (x *exchange) startUpload(out *http.Request) {
-	_ = http.NewResponseController(x.w).EnableFullDuplex()
-	if x.r.ProtoAtLeast(1, 1) && x.r.Header["Expect"] != nil {
-		x.w.WriteHeader(http.StatusContinue) // otherwise, the first read would write it from the other goroutine
+// Write sends bytes to the server.
+func (x *exchange) Write(b []byte) (int, error) {
+	x.toServer.start(x.g.now())
+	n, err := x.conn.stream.Write(b)
+	now := x.g.now()
+	if x.hasLargeBuffer {
+		x.toServer.start(now)
+	} else {
+		x.toServer.stop()
 	}
-	u := &upload{x: x, source: out.Body, done: make(chan struct{})}
-	x.upload = u
-	sent := *out
-	sent.Body, sent.Close = u, x.isLastOnConnection()
-	go func() {
-		defer close(u.done)
-		// After an error, the server's answer may still arrive: it can refuse a body without reading it.
-		u.err = writeRequest(x.conn.Load(), &sent)
-	}()
-}
-
-// Read implements [io.Reader].
-func (u *upload) Read(p []byte) (int, error) {
-	if u.isRead.Load() {
-		return 0, io.EOF
-	}
-	u.isTouched.Store(true)
-	if u.isStopped.Load() { // stop may not have seen isTouched, and then wouldn't interrupt this read
-		return 0, net.ErrClosed
-	}
-	n, err := u.source.Read(p)
-	switch {
-	case err == io.EOF:
-		u.isRead.Store(true)
-	case err != nil:
-		u.x.cut(errBadBody) // the server would wait for the rest
+	if n > 0 {
+		x.hasSent = true
+		x.g.recordTraffic(x.conn.inst, now)
+		x.g.metrics.BytesIn.Add(float64(n))
 	}
 	return n, err
-}
-
-// Close does nothing, because the body belongs to the caller's request.
-func (*upload) Close() error { return nil }
-
-// isSent reports whether the whole request has been sent. u can be nil.
-func (u *upload) isSent() bool {
-	if u == nil {
-		return true
-	}
-	select {
-	case <-u.done:
-		return u.err == nil
-	default:
-		return false
-	}
-}
-
-// stop waits for the goroutine, because a handler must not return while its body is read. The connection to the server must be
-// closed, unless the request has been sent. u can be nil.
-func (u *upload) stop(w http.ResponseWriter) {
-	if u == nil {
-		return
-	}
-	u.isStopped.Store(true)
-	if u.isTouched.Load() && !u.isRead.Load() {
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now())
-	}
-	<-u.done
 }

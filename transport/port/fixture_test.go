@@ -163,7 +163,11 @@ type worker struct {
 	client *transporttest.Client
 
 	loads, dials, openConns atomic.Int32
-	hasPublicAddress        atomic.Bool
+	// hasAPI adds the port api, which has the same server as web. apiConns is its part of openConns.
+	hasAPI           atomic.Bool
+	apiConns         atomic.Int32
+	output           atomic.Pointer[string] // of the port web
+	hasPublicAddress atomic.Bool
 
 	mu        sync.Mutex
 	instances map[string]int64 // fences by key
@@ -304,13 +308,21 @@ func (w *worker) handle(ctx context.Context, r *limpetv1.PortRequest) (*limpetv1
 		}
 	}
 	answer := &limpetv1.PortAnswer{Ports: []*limpetv1.PortStatus{{Name: "web", Number: 20417, GraceMs: grace.Milliseconds(), HasPublicAddress: w.hasPublicAddress.Load()}}}
+	if w.hasAPI.Load() {
+		answer.Ports[0].Connections = w.openConns.Load() - w.apiConns.Load()
+		answer.Ports = append(answer.Ports, &limpetv1.PortStatus{Name: "api", Connections: w.apiConns.Load(), GraceMs: grace.Milliseconds()})
+	}
+	if output := w.output.Load(); output != nil && r.GetWithOutput() {
+		answer.Ports[0].Output = *output
+	}
+	isAPI := w.hasAPI.Load() && r.GetPort() == "api"
 	switch {
 	case fence != r.GetFence() || r.GetSpace() != "shop" || r.GetWorkerId() != string(w.id):
 		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}, nil
 	case r.GetPort() == "":
 		answer.Outcome = limpetv1.PortAnswer_DESCRIBED
 		return answer, nil
-	case r.GetPort() != "web":
+	case r.GetPort() != "web" && !isAPI:
 		answer.Outcome = limpetv1.PortAnswer_UNKNOWN_PORT
 		return answer, nil
 	}
@@ -319,8 +331,14 @@ func (w *worker) handle(ctx context.Context, r *limpetv1.PortRequest) (*limpetv1
 	}
 	ours, its := newConnPair() //nolint:contextcheck // the dial can't block
 	w.openConns.Add(1)
+	if isAPI {
+		w.apiConns.Add(1)
+	}
 	go func() {
 		defer w.openConns.Add(-1)
+		if isAPI {
+			defer w.apiConns.Add(-1)
+		}
 		defer func() { _ = its.Close() }()
 		serve(its)
 	}()

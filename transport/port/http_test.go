@@ -305,3 +305,25 @@ func TestWebSocketKeepsItsFirstAndLastBytes(t *testing.T) {
 		})
 	})
 }
+
+func TestHeadersOfOneConnectionStayThere(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		requests := make(chan http.Header, 1)
+		f.startWorker("w").setServer(func(c *serverSide) {
+			requests <- c.Header
+			c.write("HTTP/1.1 200 OK\r\nConnection: X-Hop, Content-Security-Policy\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nUpgrade: h2c\r\n" +
+				"Trailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nX-Sum: 7\r\n\r\n")
+		})
+		answer := f.get("/", "Connection: keep-alive, x-hop", "X-Hop: 1", "Keep-Alive: 5", "Proxy-Connection: x", "Te: gzip, trailers", "Upgrade: websocket").wantOK("x")
+		got := <-requests
+		for _, name := range []string{"Connection", "X-Hop", "Keep-Alive", "Proxy-Connection", "Upgrade", "User-Agent"} {
+			if got[name] != nil || answer.Header[name] != nil {
+				t.Errorf("the server got %q and the caller %q in %s", got[name], answer.Header[name], name)
+			}
+		}
+		if got.Get("Te") != "trailers" || answer.Header.Get("Content-Security-Policy") == "" {
+			t.Errorf("the server got %v, and the caller %v", got, answer.Header)
+		}
+		wantHeaders(f.t, answer.Trailer, "X-Sum: 7")
+	})
+}

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/net/tunnel"
 )
 
 // Connections belong to an instance, and not to a key. A request finds them by the fence in the current state, so it can't get
@@ -62,20 +63,63 @@ type instance struct {
 	dialsFrom time.Duration // since when dials has not been 0
 	via       string        // the node that has relayed the latest connection, or ""
 	grace     time.Duration // the longest among the ports in use
+	// expectedUntil is the time until which a caller that has waited in vain for this instance may return.
+	expectedUntil time.Duration
 
 	reported   limpetv1.KeyTraffic_State // or unknownTraffic
 	reportedAt time.Duration
+}
+
+// serverConn is a connection to one port of an instance.
+type serverConn struct {
+	inst      *instance
+	stream    *tunnel.Stream
+	port      string
+	server    serverAddress
+	grace     time.Duration
+	idleSince time.Duration
+}
+
+func newServerConn(inst *instance, stream *tunnel.Stream, port string, answer *limpetv1.PortAnswer) *serverConn {
+	var status *limpetv1.PortStatus
+	if ports := answer.GetPorts(); len(ports) > 0 {
+		status = ports[0]
+	}
+	return &serverConn{
+		inst: inst, stream: stream, port: port, server: newServerAddress(status),
+		grace: time.Duration(min(max(status.GetGraceMs(), 0), limpetv1.MaxPortGrace.Milliseconds())) * time.Millisecond,
+	}
+}
+
+// recordTraffic notes the time of a byte. It wakes the upkeep after a pause, so that the cluster soon learns that the key is in use.
+func (g *Gateway) recordTraffic(inst *instance, now time.Duration) {
+	inst.lastTraffic.Store(int64(max(now, 1)))
+	if !inst.isActive.Load() && !inst.isActive.Swap(true) {
+		g.wake()
+	}
+}
+
+// useInstance returns the instance with an ID, and creates it if necessary. The caller must hold mu.
+func (g *Gateway) useInstance(id instanceID) *instance {
+	inst := g.instances[id]
+	if inst == nil {
+		inst = &instance{id: id, exchanges: map[*exchange]struct{}{}}
+		inst.life, inst.end = context.WithCancel(context.Background())
+		g.instances[id] = inst
+	}
+	return inst
+}
+
+// isExpected reports whether an instance has a request without a connection: a slow dial, or a caller that may return. The caller must hold mu.
+func (g *Gateway) isExpected(inst *instance, now time.Duration) bool {
+	return (inst.dials > 0 && now-inst.dialsFrom >= slowDialTime) || (now < inst.expectedUntil && g.stopping.Err() == nil)
 }
 
 // beginDial returns the instance with an ID, and the node to ask first. The caller must call endDial.
 func (g *Gateway) beginDial(id instanceID) (inst *instance, via string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if inst = g.instances[id]; inst == nil {
-		inst = &instance{id: id, exchanges: map[*exchange]struct{}{}}
-		inst.life, inst.end = context.WithCancel(context.Background())
-		g.instances[id] = inst
-	}
+	inst = g.useInstance(id)
 	if inst.dials++; inst.dials == 1 {
 		inst.dialsFrom = g.now()
 	}
@@ -90,18 +134,6 @@ func (g *Gateway) endDial(inst *instance) {
 
 // reuseConn assigns an idle connection of an instance to x. It returns false if there is none.
 func (g *Gateway) reuseConn(x *exchange, id instanceID) bool {
-	for g.attachIdleConn(x, id) {
-		conn := x.conn.Load()
-		if conn.stream.IsIdle() { // otherwise, the server has closed it, or has sent bytes that are no answer to x
-			return true
-		}
-		g.detach(x, false)
-		_ = conn.stream.Close()
-	}
-	return false
-}
-
-func (g *Gateway) attachIdleConn(x *exchange, id instanceID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	inst := g.instances[id]
@@ -109,11 +141,15 @@ func (g *Gateway) attachIdleConn(x *exchange, id instanceID) bool {
 		return false
 	}
 	for i, conn := range slices.Backward(inst.idle) {
-		if conn.port == x.to.Port {
-			inst.idle = slices.Delete(inst.idle, i, i+1)
+		if conn.port != x.to.Port {
+			continue
+		}
+		inst.idle = slices.Delete(inst.idle, i, i+1)
+		if conn.stream.IsIdle() { // otherwise, the server has closed it, or has sent bytes that are no answer to x
 			g.attach(x, conn)
 			return true
 		}
+		_ = conn.stream.Close()
 	}
 	return false
 }
@@ -121,7 +157,7 @@ func (g *Gateway) attachIdleConn(x *exchange, id instanceID) bool {
 // attach assigns a connection to x, and registers x for the checks of the upkeep. The caller must hold mu.
 func (g *Gateway) attach(x *exchange, conn *serverConn) {
 	inst := conn.inst
-	x.conn.Store(conn)
+	x.conn = conn
 	inst.exchanges[x] = struct{}{}
 	if conn.grace > inst.grace {
 		inst.grace = conn.grace
@@ -129,9 +165,7 @@ func (g *Gateway) attach(x *exchange, conn *serverConn) {
 			inst.reported = unknownTraffic // the cluster must learn the longer grace
 		}
 	}
-	conn.hasSent.Store(false)
-	conn.readEnded.Store(0)
-	conn.recordTraffic(g.now())
+	g.recordTraffic(inst, g.now())
 	if inst.life.Err() != nil {
 		x.cut(errInstanceGone)
 	}
@@ -142,8 +176,7 @@ func (g *Gateway) attach(x *exchange, conn *serverConn) {
 func (g *Gateway) detach(x *exchange, isReusable bool) (isKept bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	conn := x.conn.Load()
-	inst := conn.inst
+	conn, inst := x.conn, x.conn.inst
 	delete(inst.exchanges, x)
 	if !isReusable || len(inst.idle) >= maxIdleConns || inst.life.Err() != nil {
 		return false
@@ -178,12 +211,13 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 		cutAll = errCutOff
 	}
 	isEnding := cutAll != nil || found.IsLeaving || g.stopping.Err() != nil
-	exchanges, expired, isDialingSlowly := g.inspect(inst, now, isEnding, exists)
+	exchanges, expired, isExpected := g.inspect(inst, now, isEnding, exists)
 	for _, conn := range expired {
 		_ = conn.stream.Close()
 	}
 	current.exchanges += len(exchanges)
 	var awaiting, answers, sockets int
+	hasEarlyRequest := false
 	for _, x := range exchanges {
 		why := cutAll
 		if why == nil && isEnding {
@@ -195,8 +229,9 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 		if why == nil {
 			current.stalled = appendIfStalled(current.stalled, x, now)
 		} else {
-			g.paceCuts(current)
+			x.awaitTurnToEnd()
 		}
+		hasEarlyRequest = hasEarlyRequest || (why == nil && !x.isLate)
 		switch phase := x.phase.Load(); {
 		case why != nil:
 			x.cut(why)
@@ -215,7 +250,11 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 	switch {
 	case isEnding && awaiting+answers == 0:
 		return limpetv1.KeyTraffic_STATE_NONE, exists
-	case awaiting > 0 || isDialingSlowly || (last != 0 && now-last < limit):
+	case found.IsInGrace && hasEarlyRequest: // admits late requests; see mayBeAwaited
+		return limpetv1.KeyTraffic_STATE_ACTIVE, exists
+	case found.IsInGrace: // late requests must not admit further ones, or the key would stay for its whole grace
+		return limpetv1.KeyTraffic_STATE_QUIET, exists
+	case awaiting > 0 || isExpected || (last != 0 && now-last < limit):
 		return limpetv1.KeyTraffic_STATE_ACTIVE, exists
 	case answers > 0:
 		return limpetv1.KeyTraffic_STATE_QUIET, exists
@@ -225,7 +264,7 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 
 // inspect returns the exchanges of an instance, and removes the idle connections that the caller must close. It forgets an instance
 // that doesn't exist in the same step, so that no exchange can join it unseen.
-func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bool) (exchanges []*exchange, expired []*serverConn, isDialingSlowly bool) {
+func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bool) (exchanges []*exchange, expired []*serverConn, isExpected bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !exists {
@@ -241,7 +280,7 @@ func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bo
 		}
 	}
 	inst.idle = slices.Delete(inst.idle, 0, len(expired))
-	return exchanges, expired, inst.dials > 0 && now-inst.dialsFrom >= slowDialTime
+	return exchanges, expired, g.isExpected(inst, now)
 }
 
 // forget removes an instance. The caller must hold mu.
@@ -252,7 +291,7 @@ func (g *Gateway) forget(inst *instance) {
 
 // findReasonToCut returns nil if x can go on although its key leaves or this node stops.
 func (g *Gateway) findReasonToCut(x *exchange, view state.View, found fsm.Instance, now time.Duration) error {
-	phase, conn := x.phase.Load(), x.conn.Load()
+	phase, conn := x.phase.Load(), x.conn
 	switch {
 	case g.stopping.Err() != nil && (phase == isWebSocket || now >= time.Duration(g.upkeep.stopDeadline.Load())):
 		return errNodeStopped
@@ -260,7 +299,7 @@ func (g *Gateway) findReasonToCut(x *exchange, view state.View, found fsm.Instan
 		return nil
 	case phase == isWebSocket || view.Now() >= fsm.PortDeadline(view, x.to.Key, conn.grace):
 		return errKeyLeaves
-	case found.End == state.KeyIdle && phase == copiesAnswer && now-time.Duration(conn.lastTraffic.Load()) >= quietTime:
+	case found.End == state.KeyIdle && phase == copiesAnswer && now-time.Duration(conn.inst.lastTraffic.Load()) >= quietTime:
 		return errKeyLeaves // it has been silent for the key's whole idle time
 	}
 	return nil

@@ -12,7 +12,9 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +23,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/port"
@@ -307,6 +310,170 @@ func TestDrainClosesSocketsAndGivesRequestsTheirGrace(t *testing.T) {
 	}
 }
 
+// waysToLeave makes the key a leave its worker, which has room for one key, and keeps a key for at most 20 s.
+func waysToLeave() map[string]func(*fixture, *worker) {
+	return map[string]func(*fixture, *worker){
+		"drain": func(f *fixture, w *worker) { f.drain(w, time.Minute) },
+		"age":   func(*fixture, *worker) {},
+		"eviction": func(f *fixture, w *worker) {
+			w.client.Trigger(f.t, &compatv1.TriggerWorkflowRequest{Name: "shop.limpet-load", Input: `{"key":"b"}`})
+		},
+		"release": func(f *fixture, _ *worker) {
+			f.propose(&limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{
+				TenantId: string(f.cluster.Tenant), Space: "shop", Key: "a", Actor: "test",
+			}}})
+		},
+	}
+}
+
+func (f *fixture) awaitLeaving() {
+	for found, _ := fsm.FindInstance(f.cluster.View(), f.key("a")); !found.IsLeaving; found, _ = fsm.FindInstance(f.cluster.View(), f.key("a")) {
+		time.Sleep(100 * time.Millisecond)
+	}
+	time.Sleep(round)
+}
+
+func TestServerOfALeavingKeyReachesItsMethodsAndItsOtherPort(t *testing.T) {
+	for name, leave := range waysToLeave() {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(f *fixture) {
+				w, hasWorked, isDone := f.startWorker("old", "max=1", "age=20s"), make(chan struct{}), make(chan struct{})
+				w.hasAPI.Store(true)
+				w.change(func() { w.work = func() { close(hasWorked) } })
+				w.setServer(func(c *serverSide) {
+					if c.URL.Path == "/order" {
+						<-isDone
+					}
+					c.answer("old")
+				})
+				order := f.get("/order")
+				time.Sleep(round)
+				leave(f, w)
+				f.awaitLeaving()
+				next := f.get("/")
+				f.takes(0, 0, func() {
+					w.client.Trigger(f.t, &compatv1.TriggerWorkflowRequest{Name: "shop.work", Input: `{"key":"a"}`})
+					<-hasWorked
+					f.callerOf(f.cluster.Nodes[1]).send("GET", "/api/v1/port/shop/a/api/").wantOK("old")
+				})
+				time.Sleep(time.Second)
+				f.wantMetric("loads_total", 1) // a load for the next request would only reach the old instance
+				f.startWorker("new")
+				close(isDone)
+				order.wantOK("old")
+				f.takes(0, 2*round, func() { next.wantOK("") })
+			})
+		})
+	}
+}
+
+func TestLateRequestsDoNotKeepALeavingKey(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		const api = "/api/v1/port/shop/a/api"
+		old := f.startWorker("old")
+		old.hasAPI.Store(true)
+		old.setUsualServer()
+		early := f.get("/never")
+		time.Sleep(round)
+		f.startWorker("new").hasAPI.Store(true)
+		f.drain(old, time.Minute)
+		late := f.send("GET", api+"/late")
+		socket := f.send("GET", api+"/", "Connection: Upgrade", "Upgrade: websocket")
+		time.Sleep(round)
+		stranger := f.callerWith(f.node.Gateway, port.Request{IsPublic: true}).get("/")
+		time.Sleep(round)
+		_ = early.Close()
+		time.Sleep(round)
+		f.wantTraffic("n1 quiet")
+		next := f.get("/")
+		late.wantOK("old")
+		f.takes(0, 2*round, func() {
+			for _, c := range []*callerSide{next, socket, stranger} {
+				c.wantOK("new a")
+			}
+		})
+	})
+}
+
+func TestSlowKeysWithRoomForOneAreBothServed(t *testing.T) {
+	// The first load ends just after its request has timed out, or just before the caller returns, or after that.
+	for _, load := range []time.Duration{port.MaxWait + 500*time.Millisecond, 64 * time.Second, 70 * time.Second} {
+		inCluster(t, func(f *fixture) {
+			w := f.startWorker("w", "max=1")
+			w.loadSlowly(load)
+			var callers sync.WaitGroup
+			for _, key := range []string{"a", "b"} {
+				callers.Go(func() {
+					for range 4 {
+						answer := f.send("GET", "/api/v1/port/shop/"+key+"/web/").head()
+						if answer.StatusCode == http.StatusOK {
+							return
+						}
+						seconds, _ := strconv.Atoi(answer.Header.Get("Retry-After"))
+						time.Sleep(time.Duration(seconds) * time.Second)
+					}
+					f.t.Errorf("with loads of %v, the key %s was never served", load, key)
+				})
+				synctest.Wait()
+			}
+			callers.Wait()
+			if n := w.loads.Load(); n != 2 {
+				f.t.Errorf("got %d loads of %v, want one for each key", n, load)
+			}
+			time.Sleep(20 * time.Second)
+			f.wantTraffic("")
+		})
+	}
+}
+
+func TestBrokenAnswerHasTheServersLastLines(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		w.setServer(func(c *serverSide) {
+			_ = c.conn.Close()
+			time.Sleep(10 * time.Millisecond)
+			w.output.Store(new("first line\n" + strings.Repeat("a line in between\n", 1000) + "TypeError: no cart\n"))
+		})
+		for _, caller := range []*caller{f.caller, f.callerOf(f.cluster.Nodes[1])} {
+			body, _ := io.ReadAll(caller.get("/").want(502, "SERVER_FAILED", `a line in between\nTypeError: no cart"`).Body)
+			if !strings.Contains(string(body), `output:\na line`) {
+				t.Errorf("the error lacks the last whole lines: %.200s", body)
+			}
+		}
+		body, _ := io.ReadAll(f.callerWith(f.node.Gateway, port.Request{IsPublic: true}).get("/").want(502, "SERVER_FAILED", "").Body)
+		if strings.Contains(string(body), "line") {
+			t.Errorf("a ticket gets the output: %.200s", body)
+		}
+		time.Sleep(time.Second)
+	})
+}
+
+// Raft's heartbeats must get their turn between the ends.
+func TestConnectionsThatEndTogetherTakeTurns(t *testing.T) {
+	const conns = 300
+	for name, open := range map[string]func(*fixture) *callerSide{
+		"WebSockets": func(f *fixture) *callerSide { return f.openSocket() },
+		"events":     func(f *fixture) *callerSide { c := f.get("/events"); wantBytes(f.t, c.head().Body, "hi"); return c },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(f *fixture) {
+				f.startWorker("w").setUsualServer()
+				var all []*callerSide
+				for range conns {
+					all = append(all, open(f))
+				}
+				for _, c := range all {
+					_ = c.Close()
+				}
+				for left := conns - 100; left >= 0; left -= 100 {
+					f.wantMetric("connections", float64(left))
+					time.Sleep(10 * time.Millisecond)
+				}
+			})
+		})
+	}
+}
+
 func TestOpenTabDoesNotDelayADrain(t *testing.T) {
 	inCluster(t, func(f *fixture) {
 		old := f.startWorker("old")
@@ -521,12 +688,12 @@ func TestDescribeLoadsNothingAndIsNoTraffic(t *testing.T) {
 	inCluster(t, func(f *fixture) {
 		w := f.startWorker("w")
 		other := f.cluster.Nodes[1].Gateway
-		if ports, err := other.Describe(f.t.Context(), f.key("a")); ports != nil || err != nil || w.loads.Load() != 0 {
+		if ports, err := other.Describe(f.t.Context(), f.key("a"), false); ports != nil || err != nil || w.loads.Load() != 0 {
 			t.Fatalf("without an instance: got %v and the error %v", ports, err)
 		}
 		f.get("/").wantOK("w a")
 		time.Sleep(5 * time.Second)
-		if ports, err := other.Describe(f.t.Context(), f.key("a")); len(ports) != 1 || err != nil {
+		if ports, err := other.Describe(f.t.Context(), f.key("a"), false); len(ports) != 1 || err != nil {
 			t.Fatalf("got %v and the error %v", ports, err)
 		}
 		time.Sleep(round)

@@ -20,12 +20,19 @@ import (
 // A request loads an instance with an ordinary call of [limpetv1.LoadMethod], so all rules for placing keys apply. A node follows
 // one such call for each key, and adopts an unfinished call of any node before it starts its own. It never cancels the call,
 // because other nodes may wait for it. So a key without a worker has about one queued call, however often callers return.
+//
+// A load can outlast the requests that wait for it, and end just before their callers return. Another key would then take the room,
+// and two slow keys could evict each other for ever. So the node follows the load for returnPatience after the last such request, and
+// reports the new instance as active until then.
 
 // The pauses after a load keep a key whose instance never appears from filling the log.
 const (
 	pauseAfterLoad       = 250 * time.Millisecond
 	pauseAfterFailedLoad = time.Second
 )
+
+// returnPatience is how long the node expects a caller that has waited in vain to return.
+const returnPatience = 3 * retryAfterWait
 
 // loadState describes the loads of one key at this node.
 type loadState struct {
@@ -64,6 +71,13 @@ func (g *Gateway) startLoad(key *keyUse, before loadState) {
 	}()
 }
 
+// expectReturn is called when a request for a key has ended without an instance.
+func (g *Gateway) expectReturn(key *keyUse) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	key.expectedUntil = g.now() + returnPatience
+}
+
 // recordLoad records the result of a load, and returns the pause before the next load.
 func (g *Gateway) recordLoad(ctx context.Context, key *keyUse, err error) time.Duration {
 	g.mu.Lock()
@@ -72,6 +86,9 @@ func (g *Gateway) recordLoad(ctx context.Context, key *keyUse, err error) time.D
 	switch {
 	case err == nil:
 		key.loads.completed++
+		if found, ok := fsm.FindInstance(g.cfg.Backend.View(), key.id); ok && g.now() < key.expectedUntil {
+			g.useInstance(instanceID{key.id, found.Worker, found.Fence}).expectedUntil = key.expectedUntil
+		}
 		return pauseAfterLoad
 	case ctx.Err() == nil && !errors.Is(err, errLoadNotStarted):
 		key.loads.failed++

@@ -5,20 +5,21 @@
 // Only the first node speaks HTTP. Behind it, a connection is a stream of bytes that names one instance by its worker, key and
 // fence. The worker checks this name when the stream opens, and this node checks it after each read.
 //
-// Six files follow a request:
+// These files follow a request:
 //
 //	port.go       [Gateway.Forward] finds the class, and counts the request against the limits
 //	connect.go    the request gets a connection to the current instance, and waits if there is none
 //	load.go       a call loads the instance for all waiting requests
 //	exchange.go   the request goes to the server, and the answer to the caller
+//	upload.go     a body goes to the server beside the answer
 //	headers.go    both lose the headers that the other side must not see
 //	websocket.go  after an upgrade, bytes flow both ways
 //
-// Six files serve all requests:
+// These files serve all requests:
 //
 //	instance.go   the instances in use: their idle connections, and the end of their requests when a key leaves
 //	upkeep.go     the loop that keeps the state fresh, checks the instances, and reports their traffic
-//	stall.go      the limit on connections whose receiver has stopped reading
+//	stall.go      the limits on connections that have stalled, or that end together
 //	tunnels.go    the tunnels that workers open to this node
 //	relay.go      the way through another node, for a worker without a tunnel to this one
 //	errors.go     the errors that callers get
@@ -26,6 +27,7 @@ package port
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 	"sync"
@@ -33,6 +35,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/singleflight"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -81,6 +84,10 @@ type Gateway struct {
 	// freshUntil is the time until which the state is recent enough for forwarding; see [Gateway.now].
 	freshUntil atomic.Int64
 	wakeUpkeep chan struct{}
+	// recentEnds has an element for each connection that has begun to end within endInterval.
+	recentEnds chan struct{}
+	// descriptions joins the questions to a worker for the details of errors.
+	descriptions singleflight.Group
 
 	// stopping ends when Stop begins, and stopped when it returns.
 	stopping, stopped  context.Context //nolint:containedctx // the life of the gateway
@@ -104,7 +111,7 @@ func New(cfg Config) *Gateway {
 	}
 	g := &Gateway{
 		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, metrics: cfg.Metrics.Ports, maxOpen: MaxPerNode,
-		created: time.Now(), wakeUpkeep: make(chan struct{}, 1),
+		created: time.Now(), wakeUpkeep: make(chan struct{}, 1), recentEnds: make(chan struct{}, endsAtOnce),
 		byTenant: map[state.TenantID]int{},
 		keys:     map[state.KeyID]*keyUse{}, instances: map[instanceID]*instance{}, tunnels: map[state.WorkerID][]*workerTunnel{}, relays: map[string]*relay{},
 	}
@@ -191,9 +198,14 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, to *Request) (
 			x.cut(err)
 			return err
 		}
-		if err := x.run(); err == nil || x.wasSent() || attempt == maxSendAttempts || r.Context().Err() != nil {
-			return err
+		err := x.run()
+		if err != nil && !x.hasSent && attempt < maxSendAttempts && r.Context().Err() == nil {
+			continue
 		}
+		if _, isOwn := errors.AsType[*failure](err); err != nil && !isOwn {
+			return serverError(err.Error() + g.describeOutput(x))
+		}
+		return err
 	}
 }
 
@@ -233,9 +245,8 @@ type keyUse struct {
 	changed chan struct{}
 	// nextTry lets one waiting request try again at each tick, however many wait. It is nil until a request waits.
 	nextTry *time.Ticker
-	// problems returns the result of describeProblems from the time problemsAt. It is nil until a request has timed out.
-	problems   func() string
-	problemsAt time.Duration
+	// expectedUntil is the time by which the latest caller that has waited in vain should have returned.
+	expectedUntil time.Duration
 }
 
 // enter counts a request against the limits. Unless it returns an error, the caller must call leave.
@@ -290,8 +301,8 @@ func (g *Gateway) leave(key *keyUse, user string) {
 }
 
 // Describe returns the ports of a key's instance, or nil if the key has no instance with ports. It loads nothing, and
-// doesn't count as traffic.
-func (g *Gateway) Describe(ctx context.Context, key state.KeyID) ([]*limpetv1.PortStatus, error) {
+// doesn't count as traffic. With withOutput, each port has the latest output of its processes.
+func (g *Gateway) Describe(ctx context.Context, key state.KeyID, withOutput bool) ([]*limpetv1.PortStatus, error) {
 	const patience = 2 * time.Second
 	found, ok := fsm.FindInstance(g.cfg.Backend.View(), key)
 	if !ok || !found.HasPorts {
@@ -299,7 +310,9 @@ func (g *Gateway) Describe(ctx context.Context, key state.KeyID) ([]*limpetv1.Po
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	_, answer, _ := g.openStream(ctx, instanceID{key, found.Worker, found.Fence}.request(""), "")
+	request := instanceID{key, found.Worker, found.Fence}.request("")
+	request.WithOutput = withOutput
+	_, answer, _ := g.openStream(ctx, request, "")
 	if answer.GetOutcome() == limpetv1.PortAnswer_NO_TUNNEL {
 		return nil, apierror.Unavailable("%s", noTunnelText(found.Worker))
 	}

@@ -33,9 +33,6 @@ const (
 	callerCheckInterval = time.Second
 	// pausePerExchange lengthens minCheckInterval, because a round looks at each open request and WebSocket.
 	pausePerExchange = 40 * time.Microsecond
-	// Each cut wakes several goroutines. Thousands at once would delay Raft's heartbeats, so a round pauses after cutsAtOnce.
-	cutsAtOnce     = 100
-	pauseAfterCuts = 10 * time.Millisecond
 
 	// renewInterval lets two renewals fail before a report expires.
 	renewInterval          = fsm.TrafficLease / 3
@@ -61,16 +58,9 @@ type upkeep struct {
 
 // round is the state of one round of the loop.
 type round struct {
-	checksCallers   bool
-	exchanges, cuts int
-	stalled         []stalledExchange
-}
-
-// paceCuts must be called before each cut of a round.
-func (g *Gateway) paceCuts(current *round) {
-	if current.cuts++; current.cuts%cutsAtOnce == 0 {
-		g.sleep(pauseAfterCuts)
-	}
+	checksCallers bool
+	exchanges     int
+	stalled       []stalledExchange
 }
 
 func (g *Gateway) isFresh(now time.Duration) bool { return now < time.Duration(g.freshUntil.Load()) }
@@ -115,7 +105,7 @@ func (g *Gateway) runUpkeep() {
 				usage = append(usage, instanceTraffic{inst, traffic})
 			}
 		}
-		g.cutStalled(current)
+		g.cutStalled(current.stalled)
 		g.startReport(usage)
 		g.sleep(min(checkInterval, max(minCheckInterval, time.Duration(current.exchanges)*pausePerExchange)))
 		select {
@@ -141,7 +131,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 	u, now := &g.upkeep, g.now()
 	for id, key := range g.keys {
 		switch {
-		case key.open > 0 || key.loads.isPausing:
+		case key.open > 0 || key.loads.isPausing || (now < key.expectedUntil && g.stopping.Err() == nil):
 		case key.loads.stop != nil:
 			key.loads.stop()
 		default:
@@ -149,7 +139,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 		}
 	}
 	for _, inst := range g.instances {
-		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && inst.dials == 0 && !inst.isActive.Load()
+		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && inst.dials == 0 && !inst.isActive.Load() && !g.isExpected(inst, now)
 		if isUnused && inst.reported == limpetv1.KeyTraffic_STATE_NONE && !u.isInReport {
 			g.forget(inst)
 		}

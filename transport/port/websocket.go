@@ -18,41 +18,38 @@ import (
 // goingAway is a close frame with the status 1001.
 const goingAway = "\x88\x02\x03\xe9"
 
-// runWebSocket sends the server's answer 101, and copies bytes until one side ends.
-func (x *exchange) runWebSocket() error {
-	x.mu.Lock()
+// runWebSocket sends the server's answer 101 with the headers h, and copies bytes until one side ends.
+func (x *exchange) runWebSocket(h http.Header) error {
 	caller, buffered, err := http.NewResponseController(x.w).Hijack()
-	if err == nil {
-		x.phase.Store(isWebSocket)
-	}
-	x.mu.Unlock()
 	if err != nil {
 		return serverError("this connection can't become a WebSocket: " + err.Error())
 	}
+	x.phase.Store(isWebSocket)
 	defer func() { _ = caller.Close() }()
 	x.g.metrics.CountRequest(metrics.PortAnswered)
 	defer context.AfterFunc(x.ctx, func() { _ = caller.SetWriteDeadline(time.Now().Add(cutWriteTimeout)) })()
 
 	// Both sides may have sent frames right behind their headers.
-	server := x.conn.Load()
 	early, _ := buffered.Peek(buffered.Reader.Buffered())
-	fromCaller := io.MultiReader(bytes.NewReader(bytes.Clone(early)), struct{ io.Reader }{caller})
+	fromCaller := io.MultiReader(bytes.NewReader(bytes.Clone(early)), caller)
 	early, _ = x.reader.Peek(x.reader.Buffered())
-	fromServer := io.MultiReader(bytes.NewReader(bytes.Clone(early)), server)
+	fromServer := io.MultiReader(bytes.NewReader(bytes.Clone(early)), x)
 	x.releaseReader()
-	if x.sendUpgrade(caller) != nil {
+	if x.sendUpgrade(caller, h) != nil {
 		return nil // the caller has left
 	}
 
 	uploaded := make(chan struct{})
 	go func() {
 		defer close(uploaded)
-		_, _ = tunnel.Copy(struct{ io.Writer }{server}, struct{ io.Reader }{fromCaller})
-		_ = server.stream.Close()
+		_, _ = tunnel.Copy(x, fromCaller)
+		x.awaitTurnToEnd()
+		_ = x.conn.stream.Close()
 		_ = caller.SetWriteDeadline(time.Now().Add(cutWriteTimeout))
 	}()
 	frames := &frameWriter{to: caller}
-	if _, err = tunnel.Copy(frames, struct{ io.Reader }{fromServer}); isCut(err) {
+	_, err = tunnel.Copy(frames, fromServer)
+	if x.awaitTurnToEnd(); isCut(err) {
 		x.cut(err)
 	}
 	if x.ctx.Err() != nil && frames.isBetweenFrames() {
@@ -62,13 +59,12 @@ func (x *exchange) runWebSocket() error {
 		}
 	}
 	_ = caller.Close()
-	_ = server.stream.Close()
+	_ = x.conn.stream.Close()
 	<-uploaded
 	return nil
 }
 
-func (x *exchange) sendUpgrade(caller net.Conn) error {
-	h := x.answer.Header
+func (x *exchange) sendUpgrade(caller net.Conn, h http.Header) error {
 	for name, values := range x.w.Header() {
 		h[name] = append(h[name], values...)
 	}
@@ -76,7 +72,6 @@ func (x *exchange) sendUpgrade(caller net.Conn) error {
 	out := bytes.NewBufferString("HTTP/1.1 101 Switching Protocols\r\n")
 	_ = h.Write(out)
 	out.WriteString("\r\n")
-	x.answer = nil // it keeps the copy of the request alive
 	_, err := out.WriteTo(caller)
 	return err
 }
