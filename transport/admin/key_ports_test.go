@@ -130,8 +130,8 @@ func TestTrafficExplainsABusyOrClosingKey(t *testing.T) {
 		check("closing", leaving, "cut in 15s")
 		wantMessages(t, "keys of the drain", drain.GetDrain().GetKeyBlockers(), &limpetv1.DrainKey{Name: "chat/1", State: "closing", Traffic: leaving})
 		wantParts(t, k.explainAsText("a"), `chat/1\": open requests`)
-		k.say("1")
-		wantParts(t, k.explainAsText("chat/1"), "KEY_CLOSING", "cut in 15s")
+		k.say("1") // an open request may wait for this call
+		wantParts(t, k.explainAsText("chat/1"), "`say` has run", "cut in 15s")
 	})
 }
 
