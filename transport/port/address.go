@@ -92,11 +92,14 @@ func (s serverAddress) isOwn(host string, r *http.Request, to *Request) bool {
 }
 
 // mapURLs converts the server's own URLs in the value of a header to URLs for the caller. Under a prefix, they become paths, because
-// a proxy can hide the caller's scheme from the node.
+// a proxy can hide the caller's scheme from the node. It stops converting when the result is too large for any answer.
 func (s serverAddress) mapURLs(value string, r *http.Request, to *Request) string {
 	var out strings.Builder
 	copied := 0
 	for _, at := range urlPattern.FindAllStringSubmatchIndex(value, -1) {
+		if out.Len() > maxAnswerHeaderBytes {
+			break
+		}
 		scheme, host, rest := value[at[4]:at[5]], value[at[6]:at[7]], value[at[8]:at[9]]
 		if hostEnds := rest == "" || strings.ContainsAny(rest[:1], "/?#;,"); !hostEnds || !s.isOwn(host, r, to) {
 			continue
@@ -133,10 +136,15 @@ func mapAnswer(h http.Header, r *http.Request, to *Request, server serverAddress
 	if server.insistsOnHTTPS(h, r, to) {
 		return errNeedsHTTPS
 	}
+	size := 0 // the caller's address can be many times as long as the server's
 	for name, values := range h {
 		for i, value := range values {
-			if name != "Set-Cookie" && strings.Contains(value, "//") { // a cookie's value returns to the server, and can be signed
-				values[i] = server.mapURLs(value, r, to)
+			if name == "Set-Cookie" || !strings.Contains(value, "//") { // a cookie's value returns to the server, and can be signed
+				continue
+			}
+			values[i] = server.mapURLs(value, r, to)
+			if size += len(values[i]); size > maxAnswerHeaderBytes {
+				return errHeadersTooLarge
 			}
 		}
 	}

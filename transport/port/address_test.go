@@ -148,6 +148,17 @@ func TestServersAddressIsMappedInAllHeaders(t *testing.T) {
 	})
 }
 
+func TestMappedHeadersStayWithinTheLimit(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		for _, separator := range []string{" ", "\r\nX: "} {
+			w.setServer(func(c *serverSide) { c.answer("", "X: "+strings.Repeat("//[::]:20417"+separator, 2000)) })
+			f.get("/").wantOK("")
+			f.send("GET", "/api/v1/port/shop/"+strings.Repeat("k", 250)+"/web").want(502, "SERVER_FAILED", "headers")
+		}
+	})
+}
+
 func TestRedirectToHTTPSIsNoEndlessLoop(t *testing.T) {
 	inBothModes(t, func(f *fixture, w *worker, isPublic bool) {
 		w.setServer(func(c *serverSide) {
