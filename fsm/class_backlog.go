@@ -98,7 +98,7 @@ func fitsNoWorker(v state.View, id state.KeyID, t *state.TaskRun) (isServed bool
 	}
 	r := v.MustRun(t.Run)
 	for w := range v.WorkersOfClass(t.Tenant, id.Space()) {
-		takesKeys := w.Lease.State != state.LeaseLost && w.Mode == state.ModeActive && !v.IsOutdated(w, id.Space())
+		takesKeys := w.Lease.State != state.LeaseLost && w.Mode == state.ModeActive && !v.IsOutdatedFor(w, id)
 		staysFull := r.NeededDisk() != "" && w.Class(id.Space()).NeverEvicts && !v.HasRoomFor(w, id)
 		if takesKeys && r.SuitsDisk(w) && !staysFull && v.CouldHold(w, id) && CanRun(v, w, t) {
 			return false

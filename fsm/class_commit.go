@@ -80,6 +80,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 			m.recordDestruction(id, s.MustWorker(t.Worker))
 			m.deleteFolder(id)
 		}
+		noteCodeOfCommit(s.View, next, s.MustWorker(t.Worker))
 		m.commitEvents(id, lastEvent, next, c, r.ID)
 		m.setStoredKey(id, next)
 		if c.GetHasDroppedInstance() && IsLastCall(s.View, r, t) {

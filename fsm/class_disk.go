@@ -105,7 +105,7 @@ func (m *Machine) directRunsToDisk(id state.KeyID) {
 
 // planDiskWait returns the wait for the folder f of the key whose oldest ready run is given.
 func planDiskWait(s state.View, oldest *state.Run, f *state.KeyFolder) *state.DiskWait {
-	wait := &state.DiskWait{Disk: f.Disk, Since: s.Now()}
+	wait := &state.DiskWait{Disk: f.Disk, Since: s.Now(), Code: f.Code}
 	if earlier := oldest.Sticky.Disk; earlier != nil && (f.IsHard || hasWaitedForDisk(s, oldest.Sticky.ID)) {
 		wait.Since = earlier.Since
 	}

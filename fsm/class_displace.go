@@ -13,17 +13,17 @@ import (
 //
 // Three rules keep the keys from displacing each other after every call:
 //
-//   - After its first call, which includes the load, a key stays for as long as that call has taken, within limits. If the stay began
-//     with the assignment, a slow load would use it up.
+//   - After its first call, which includes the load, a key is protected for as long as that call has taken, within limits. If that
+//     time began with the assignment, a slow load would use it up.
 //   - The calls of a displaced key begin a new wait for room, however old they are.
 //   - They go behind all calls that wait at that time. By their age, they would often take back the room that they have just left.
 
 // These constants are part of the log's meaning.
 const (
-	// RoomPatience is how long a call waits for room before it displaces a busy key. It is also the shortest stay of a key.
+	// RoomPatience is how long a call waits for room before it displaces a busy key. It is also the shortest protection of a key.
 	RoomPatience = 10 * time.Second
-	// maxStay is far below the default of start_timeout, so that several keys can take turns before their calls time out.
-	maxStay = time.Minute
+	// maxProtection is far below the default of start_timeout, so that several keys can take turns before their calls time out.
+	maxProtection = time.Minute
 )
 
 // WaitForRoom returns how long the queued task run t has waited for room. It returns 0 unless t is a call that can displace keys.
@@ -51,16 +51,21 @@ func nextRoomCheck(v state.View, t *state.TaskRun, deadline state.Instant) state
 	return min(deadline, v.Now().Add(RoomPatience-waited%RoomPatience))
 }
 
-// beginStay is called when the run r has ended, and its key has the binding b. It returns the binding that is stored afterwards.
-func (m *Machine) beginStay(b *state.Binding, r *state.Run) *state.Binding {
+// beginProtection is called when the run r has ended, and its key has the binding b. It returns the binding that is stored afterwards.
+func (m *Machine) beginProtection(b *state.Binding, r *state.Run) *state.Binding {
 	s := m.st
-	if b.StaysUntil != 0 || !s.Has(feature.DisplacedKeys) || !s.MustVersion(r.Version).IsMethod() || s.MustTaskRun(r.Tasks[0]).Fence != b.Fence {
+	if b.ProtectedUntil != 0 || !s.Has(feature.DisplacedKeys) || !s.MustVersion(r.Version).IsMethod() || s.MustTaskRun(r.Tasks[0]).Fence != b.Fence {
 		return b
 	}
 	next := *b
-	next.StaysUntil = s.Now().Add(min(max(s.Now().Sub(b.Since), RoomPatience), maxStay))
+	next.ProtectedUntil = endOfProtection(s.View, b)
 	s.SetBinding(&next)
 	return &next
+}
+
+// endOfProtection returns the end of a protection that begins now. It lasts as long as the key has been on its worker, within limits.
+func endOfProtection(s state.View, b *state.Binding) state.Instant {
+	return s.Now().Add(min(max(s.Now().Sub(b.Since), RoomPatience), maxProtection))
 }
 
 // IsBetweenCalls reports whether a key could leave its worker without waiting for a call. Shared calls get only a short grace.
@@ -68,18 +73,21 @@ func IsBetweenCalls(v state.View, id state.KeyID) bool {
 	return v.OldestOrdinaryRun(id, state.KeyStaying) == nil
 }
 
-// hasStayed reports whether a key has been on its worker long enough to be displaced. A shared call can stream for hours, so a key
+// isProtected reports whether a key is too new on its worker to be displaced. A shared call can stream for hours, so a key
 // that has only such calls needn't have ended one.
-func hasStayed(v state.View, b *state.Binding) bool {
-	if b.StaysUntil != 0 {
-		return v.Now() >= b.StaysUntil
+func isProtected(v state.View, b *state.Binding) bool {
+	switch {
+	case mayBeLoading(v, b):
+		return true
+	case b.ProtectedUntil != 0:
+		return v.Now() < b.ProtectedUntil
 	}
-	return v.Now().Sub(b.Since) >= maxStay && v.OldestKeyRun(b.ID, state.KeyStaying) != nil && IsBetweenCalls(v, b.ID)
+	return v.Now().Sub(b.Since) < maxProtection || v.OldestKeyRun(b.ID, state.KeyStaying) == nil || !IsBetweenCalls(v, b.ID)
 }
 
 // MayDisplace reports whether the call t, whose key has no worker, may make the busy key with the binding b leave.
 func MayDisplace(v state.View, t *state.TaskRun, b *state.Binding) bool {
-	if b.Phase != state.BindingBusy || !hasStayed(v, b) || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
+	if b.Phase != state.BindingBusy || isProtected(v, b) || WaitForRoom(v, t) < RoomPatience || neverEvicts(v, b) {
 		return false
 	}
 	for _, above := range waitingAncestors(v, v.MustRun(t.Run)) {

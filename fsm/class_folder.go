@@ -88,6 +88,7 @@ func (m *Machine) putFolder(c *limpetv1.PutFolder) (Result, *Refusal) {
 	disk, _ := s.Disk(w.Tenant, w.Disk)
 	reported := state.KeyFolder{
 		ID: change.GetFolderId(), Disk: disk.ID, DiskSeq: disk.CreatedSeq, Fence: c.GetFence(), IsHard: options.IsHard, Wait: options.Wait,
+		Code: codeVersionOf(s.View, w, id.Space()),
 	}
 	holder := ""
 	switch operation := change.GetOperation(); {

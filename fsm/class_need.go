@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -15,7 +13,7 @@ import (
 //	the amount       when a key with runs leaves a worker with its amount  with the next binding, or with the last run
 //	failed workers   with a failed load                                    after failedLoadAge, or with a completed call there
 //
-// A key whose load has failed leaves its worker, and the scheduler prefers other workers for it; see scheduler/failed_load.go.
+// class_load.go records the failed workers.
 //
 // A reservation depends on many things: its worker, the versions of the class, the key's disk, pauses and limits. None of them wakes the
 // key. Its timer checks them instead. The timer also causes a log entry, without which the scheduler wouldn't notice that time has passed.
@@ -25,10 +23,6 @@ const (
 	// reservationTick is the time between two checks of a reservation. Other waiting keys are checked after each RoomPatience.
 	reservationTick = time.Second
 	askAgainPause   = time.Second
-	failedLoadAge   = 10 * time.Minute
-	// maxFailedWorkers limits the failed workers of one key. From maxKeyNeeds records on, the failures of further keys aren't recorded.
-	maxFailedWorkers = 8
-	maxKeyNeeds      = 100_000
 )
 
 // copyNeed returns a copy of the record of a key, or an empty record.
@@ -92,7 +86,7 @@ func (m *Machine) takeAmount(id state.KeyID, w *state.Worker) state.Amount {
 	if n == nil {
 		return 0
 	}
-	amount := m.st.DemandOn(w, id).Amount
+	amount := m.st.RoomNeededOn(w, id).Amount
 	m.storeNeed(withoutAmount(n))
 	return amount
 }
@@ -110,7 +104,7 @@ func (m *Machine) dropUselessAmount(id state.KeyID) {
 // same process, as a child can in a drain.
 func mustAskAgain(s state.View, n *state.KeyNeed) bool {
 	space := n.ID.Space()
-	takesKeys := func(w *state.Worker) bool { return !w.IsLostOrDraining() && !s.IsOutdated(w, space) }
+	takesKeys := func(w *state.Worker) bool { return !w.IsLostOrDraining() && !s.IsOutdatedFor(w, n.ID) }
 	w, isKnown := s.Worker(n.ClaimWorker)
 	if isCurrent := isKnown && w.Process == n.ClaimProcess && takesKeys(w); isCurrent || s.Now().Sub(n.Since) < askAgainPause {
 		return false
@@ -166,77 +160,11 @@ func awaitingWorkers(s state.View, n *state.KeyNeed) (out []state.WorkerID) {
 	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady} {
 		for r := range s.KeyRuns(n.ID, stage) {
 			for _, b := range bindingsOfAncestors(s, r) {
-				if (isOverdue || b.End != 0 || b.StaysUntil == 0) && !slices.Contains(out, b.Worker) {
+				if (isOverdue || b.End != 0 || b.ProtectedUntil == 0) && !slices.Contains(out, b.Worker) {
 					out = append(out, b.Worker)
 				}
 			}
 		}
 	}
 	return out
-}
-
-// noteFailedLoad is called before the attempt t fails. If the times of its report show that its load has failed, it closes the key.
-func (m *Machine) noteFailedLoad(t *state.TaskRun, times *limpetv1.CallTimes) {
-	s := m.st
-	if !s.Has(feature.FailedLoads) || times.GetLoadUs() == 0 || times.GetMethodUs() != 0 || !s.IsCall(t) {
-		return
-	}
-	r := s.MustRun(t.Run)
-	b, isBound := s.Binding(r.Sticky.ID)
-	if !isBound || b.Fence != t.Fence {
-		return
-	}
-	w := s.MustWorker(b.Worker)
-	if isBoundByIdentity := w.Identity != "" && !hasNothingToWaitFor(s.View, r, w); isBoundByIdentity {
-		return
-	}
-	// A key with an amount leaves even if it must come back, because it has no use for the amount now.
-	if b.Amount == 0 && (s.ResidentFolder(b.ID) != nil || !hasOtherWorker(s.View, w, t)) {
-		return
-	}
-	if s.KeyNeed(b.ID) != nil || s.CountKeyNeeds() < maxKeyNeeds {
-		n := copyNeed(s.View, b.ID)
-		n.FailedOn = append(withoutWorker(n.FailedOn, w.ID), w.ID)
-		n.FailedOn, n.FailedAt = n.FailedOn[max(0, len(n.FailedOn)-maxFailedWorkers):], s.Now()
-		m.storeNeed(n)
-	}
-	failed := *b
-	failed.HasFailedLoad = true
-	s.SetBinding(&failed)
-	m.closeBinding(&failed, state.KeyMoved)
-}
-
-// hasOtherWorker reports whether a worker other than w takes keys for the call t.
-func hasOtherWorker(s state.View, w *state.Worker, t *state.TaskRun) bool {
-	id := s.MustRun(t.Run).Sticky.ID
-	for other := range s.WorkersOfClass(t.Tenant, id.Space()) {
-		if other.ID != w.ID && other.IsServing() && !s.IsOutdated(other, id.Space()) && s.CouldHold(other, id) && CanRun(s, other, t) {
-			return true
-		}
-	}
-	return false
-}
-
-// followsFailedLoad reports whether the call t, which is being queued for a retry, must let its key leave first. It keeps its turn
-// during its backoff, so that no later call passes it.
-func followsFailedLoad(s state.View, t *state.TaskRun, r *state.Run) bool {
-	if t.Failures == 0 || !r.UsesKey() || r.Sticky.Stage != state.KeyStaying {
-		return false
-	}
-	b, isBound := s.Binding(r.Sticky.ID)
-	return isBound && b.HasFailedLoad && s.IsCall(t)
-}
-
-// forgetFailedLoad is called when a task run of a bound key has completed. The failures on other workers still count. A broken worker
-// stays empty, and so would get each next load of the key.
-func (m *Machine) forgetFailedLoad(b *state.Binding) {
-	if old := m.st.KeyNeed(b.ID); old != nil && !b.HasFailedLoad && slices.Contains(old.FailedOn, b.Worker) {
-		n := *old
-		n.FailedOn = withoutWorker(n.FailedOn, b.Worker)
-		m.storeNeed(&n)
-	}
-}
-
-func withoutWorker(all []state.WorkerID, w state.WorkerID) []state.WorkerID {
-	return slices.DeleteFunc(slices.Clone(all), func(id state.WorkerID) bool { return id == w })
 }

@@ -31,7 +31,8 @@ import (
 //	Keep              no key expires before the longest keep of all workers has passed      postponeExpiry
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
-// version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
+// version isn't stored, but follows the workers. That makes stopping the newer workers a rollback. A key with a folder compares
+// only the workers of its disk; see [state.View.IsOutdatedFor].
 
 // These constants are part of the log's meaning, so a change needs a new level.
 const (
@@ -150,7 +151,27 @@ func keyHostFor(w *state.Worker, space string) keyHost {
 
 // hasOutdatedProcess reports whether a key would go to older code, because its worker has started again since it got the key.
 func hasOutdatedProcess(s state.View, b *state.Binding, w *state.Worker) bool {
-	return w != nil && b.Process != w.Process && s.IsOutdated(w, b.ID.Space())
+	return w != nil && b.Process != w.Process && s.IsOutdatedFor(w, b.ID)
+}
+
+// codeVersionOf returns the version of a worker's class for the record of a folder.
+func codeVersionOf(s state.View, w *state.Worker, space string) state.CodeVersion {
+	if !s.Has(feature.VersionsOfDisks) {
+		return state.CodeVersion{}
+	}
+	return state.CodeVersion{IsKnown: true, Version: w.Class(space).Version}
+}
+
+// noteCodeOfCommit records the version of w with the folder of k, which the caller owns, and which can be nil. Code that no longer
+// declares the folder changes the state without a report about the folder.
+func noteCodeOfCommit(s state.View, k *state.StoredKey, w *state.Worker) {
+	if k == nil || k.Folder == nil {
+		return
+	}
+	if code := codeVersionOf(s, w, k.ID.Space()); code != k.Folder.Code {
+		k.Folder = new(*k.Folder)
+		k.Folder.Code = code
+	}
 }
 
 // needsMethodCheck reports whether a queued task run fails early if no worker has its method.
@@ -175,7 +196,7 @@ func isMethodGone(s state.View, t *state.TaskRun) bool {
 	for w := range s.WorkersOfClass(t.Tenant, key.Space()) {
 		holdsParent := hasParent && parent.Status.Held() && parent.Worker == w.ID // see worker_drain.go
 		isClosedByDrain := w.Mode == state.ModeDraining && !holdsParent
-		if w.Lease.State == state.LeaseLost || isClosedByDrain || s.IsOutdated(w, key.Space()) {
+		if w.Lease.State == state.LeaseLost || isClosedByDrain || s.IsOutdatedFor(w, key) {
 			continue
 		}
 		if hasMethod(w, s.Task(t)) {

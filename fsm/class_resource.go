@@ -101,7 +101,8 @@ func (m *Machine) turnKeyAway(b *state.Binding) {
 		}
 	}
 	m.removeBinding(b)
-	m.noteWorkerOfKeys(b.Worker) // its drain may have waited for this key
+	m.endAvoidance(s.MustWorker(b.Worker), b.ID.Space()) // the worker had no chance to load this key
+	m.noteWorkerOfKeys(b.Worker)                         // its drain may have waited for this key
 	m.unpinRunsOfKey(b.ID, func(r *state.Run) { m.clearPin(r, s.MustPin(r.ID)) })
 }
 
@@ -153,9 +154,9 @@ func MayBeVictim(v state.View, t *state.TaskRun, b *state.Binding) bool {
 // MayReserve reports whether the key of the queued task run t waits for an amount, and evictions on a worker could supply it.
 func MayReserve(v state.View, w *state.Worker, t *state.TaskRun) bool {
 	r := v.MustRun(t.Run)
-	demand := v.DemandOn(w, r.Sticky.ID)
-	takesKeys := !w.IsLostOrDraining() && w.Mode != state.ModePaused && !v.IsOutdated(w, r.Sticky.ID.Space())
-	return demand.Amount > 0 && takesKeys && r.SuitsDisk(w) && CanRun(v, w, t) && largestRoomFor(v, w, r).Covers(demand)
+	needed := v.RoomNeededOn(w, r.Sticky.ID)
+	takesKeys := !w.IsLostOrDraining() && w.Mode != state.ModePaused && !v.IsOutdatedFor(w, r.Sticky.ID)
+	return needed.Amount > 0 && takesKeys && r.SuitsDisk(w) && CanRun(v, w, t) && largestRoomFor(v, w, r).Covers(needed)
 }
 
 // largestRoomFor is like [state.View.LargestRoom], but doesn't count on the keys that wait for the run r.
@@ -179,7 +180,7 @@ func RoomForCall(v state.View, w *state.Worker, t *state.TaskRun) state.Outlook 
 			continue
 		}
 		held := state.RoomOfKey(b.ID, b.Amount, space)
-		if room.Later = room.Later.Minus(held); IsBetweenCalls(v, b.ID) {
+		if room.Later = room.Later.Minus(held); IsBetweenCalls(v, b.ID) && !v.IsSlowToClose(b) {
 			room.Soon = room.Soon.Minus(held)
 		}
 	}

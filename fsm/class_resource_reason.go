@@ -18,7 +18,7 @@ func checkRoom(v state.View, w *state.Worker, id state.KeyID) objection {
 		return objection{cause.WorkerLacksResource, r.Name}
 	case !v.CouldHold(w, id):
 		return objection{cause.WorkerTooSmallForKey, r.Name}
-	case v.RoomFor(w, id).Now.Amount < v.DemandOn(w, id).Amount:
+	case v.RoomFor(w, id).Now.Amount < v.RoomNeededOn(w, id).Amount:
 		return objection{cause.WorkerLacksAmount, r.Name}
 	}
 	return objection{cause.WorkerAtMax, id.Space()}
@@ -38,12 +38,12 @@ type resourceCounts struct {
 func (c *resourceCounts) add(v state.View, w *state.Worker, run *state.Run) {
 	id, r := run.Sticky.ID, w.Resource(run.Sticky.ID.Space())
 	c.name, c.largestTotal = r.Name, max(c.largestTotal, r.Total)
-	switch demand := v.DemandOn(w, id); {
+	switch needed := v.RoomNeededOn(w, id); {
 	case r.Total == 0:
 		c.withoutResource++
 	case !v.CouldHold(w, id):
 		c.tooSmall++
-	case v.LargestRoom(w, id.Space()).Covers(demand) && !largestRoomFor(v, w, run).Covers(demand):
+	case v.LargestRoom(w, id.Space()).Covers(needed) && !largestRoomFor(v, w, run).Covers(needed):
 		c.full, c.heldByCallers, c.caller = c.full+1, c.heldByCallers+1, rivalAncestors(v, w, run)[0].ID
 	default:
 		c.full++

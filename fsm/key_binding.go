@@ -16,7 +16,7 @@ import (
 //
 // This file has the life of a binding. key_trigger.go gives new runs their key, key_defer.go defers and
 // admits runs, key_free.go frees keys, and key_loss.go handles lost workers. class_shared_call.go,
-// class_displace.go, class_disk.go, class_port.go, class_resource.go and class_options.go add rules for classes.
+// class_load.go, class_displace.go, class_disk.go, class_port.go, class_resource.go and class_options.go add rules for classes.
 //
 // # A binding
 //
@@ -196,6 +196,9 @@ func (m *Machine) settleKey(id state.KeyID) {
 	}
 	options := m.keyOptions.Of(w, id.Space())
 	dropEndedTraffic(s.View, &b, host)
+	if s.Now() >= b.AwaitsCallUntil || b.End != 0 {
+		b.AwaitsCallUntil = 0
+	}
 	m.openOrClose(&b, options, host)
 	followLeaving(s.View, &b, w, host)
 	if (b.End != 0 || host.restarts) && !s.AdmitsRunsInGrace(&b) {
@@ -261,7 +264,7 @@ func reopensForRuns(b *state.Binding, host keyHost) bool {
 func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options definition.KeyOptions) {
 	s, earlier := m.st, b.WakeAt
 	if s.IsInUse(b) {
-		b.Phase, b.IdleSince, b.WakeAt = state.BindingBusy, 0, 0
+		b.Phase, b.IdleSince, b.WakeAt = state.BindingBusy, 0, b.AwaitsCallUntil
 	} else {
 		if b.Phase != state.BindingIdle {
 			b.Phase, b.IdleSince, b.LastUse = state.BindingIdle, s.Now(), s.Seq()
@@ -303,6 +306,7 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 			b.Fence, b.Era, b.Process = s.NextFence(), s.Era(), w.Process
 			b.HasNewFence = s.Has(feature.NewInstances)
 			b.Interrupted, b.SeemsBlocked, b.FolderHolder = "", false, ""
+			b.IsLoaded, b.LateLoadSince = false, 0
 		}
 		t.HasNewFence = b.HasNewFence
 		if t.KeyState, t.Fence, b.TTL = state.KeyCold, b.Fence, r.Sticky.TTL; b.Warm {
@@ -379,7 +383,7 @@ func (m *Machine) markKeyWarm(t *state.TaskRun) {
 // leaveKey is called when a run that uses or frees a key has ended.
 func (m *Machine) leaveKey(r *state.Run) {
 	if b, isBound := m.st.Binding(r.Sticky.ID); isBound {
-		if b = m.beginStay(b, r); r.Sticky.Release {
+		if b = m.beginProtection(b, r); r.Sticky.Release {
 			m.closeBinding(b, state.KeyReleased)
 		}
 		m.awaitFirstRequest(r)
@@ -420,7 +424,7 @@ func (c candidate) checkKey() objection {
 	switch space := c.run.Sticky.ID.Space(); {
 	case !c.run.SuitsDisk(c.worker):
 		return objection{cause.WorkerLacksDisk, c.run.NeededDisk()}
-	case c.view.IsOutdated(c.worker, space):
+	case c.view.IsOutdatedFor(c.worker, c.run.Sticky.ID):
 		return objection{cause.WorkerOutdated, space}
 	}
 	return checkRoom(c.view, c.worker, c.run.Sticky.ID)

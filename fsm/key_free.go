@@ -125,6 +125,9 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 	switch {
 	case b.FreeRun != "":
 		m.shortenSavePause(b)
+		if b.SlowCloseAt > s.Now() {
+			b.WakeAt = b.SlowCloseAt
+		}
 		free := s.MustRun(b.FreeRun)
 		if free.Status.Final() {
 			// Even after a failure, a part of the state may be gone, so the key can't stay warm.

@@ -7,7 +7,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// This file handles free runs that keep failing. That can last for days, so their keys become stuck: they don't count towards the
+// This file handles free runs that hang or keep failing. Failures can last for days, so their keys become stuck: they don't count towards the
 // worker's free runs, and no other key waits for their room. key_binding.go has the overview.
 
 // failuresUntilStuck is how often a free run fails before its key is stuck. With a lower number, a short outage of a store would
@@ -22,6 +22,21 @@ func isFreeRunOfClass(v state.View, r *state.Run) bool {
 	}
 	class, _ := v.CallOf(r)
 	return class != ""
+}
+
+// noteAssignedFreeRun is called when a task run of r is assigned. If r frees a key of a class, the key gets a timer. The timer only
+// causes a log entry, in which the scheduler can make room elsewhere for the keys that wait for a close that hangs.
+func (m *Machine) noteAssignedFreeRun(r *state.Run) {
+	s := m.st
+	if !isFreeRunOfClass(s.View, r) || !s.Has(feature.SlowCloses) {
+		return
+	}
+	if b, isBound := s.Binding(r.Sticky.ID); isBound && b.FreeRun == r.ID && b.SlowCloseAt == 0 {
+		next := *b
+		next.SlowCloseAt = s.Now().Add(RoomPatience)
+		next.WakeAt = next.SlowCloseAt
+		s.SetBinding(&next)
+	}
 }
 
 // shortenSavePause shortens the pause after a failed save while the key's worker drains, so that attempts continue until its deadline.

@@ -96,6 +96,7 @@ func (m *Machine) withCallTimes(t *state.TaskRun, times *limpetv1.CallTimes) *st
 
 func (m *Machine) completeTaskRun(t *state.TaskRun, output []byte) {
 	if t.Fence != 0 {
+		m.noteCompletedLoad(t)
 		m.markKeyWarm(t)
 	}
 	m.endTaskRunWithOutput(t, state.Completed, endReason{}, output)
@@ -113,7 +114,7 @@ func (m *Machine) reportFailed(c *limpetv1.ReportFailed) (Result, *Refusal) {
 	t = m.withCallTimes(t, c.GetTimes())
 	isOnHold := m.st.IsTrial(t) && m.holdStalledAttempt(t)
 	if !isOnHold && !m.excuseFailure(t, c) {
-		m.noteFailedLoad(t, c.GetTimes())
+		m.noteFailedCall(t, c)
 		m.failAttempt(t, m.newEndReasonWithText(cause.TaskFailed, c.GetError()), c.GetNoRetry(), c.RetryAfter)
 	}
 	return Result{IDs: []string{string(t.ID)}}, nil

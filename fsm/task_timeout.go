@@ -52,6 +52,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 	case state.Running:
 		if !m.holdStalledAttempt(t) {
+			m.noteTimedOutCall(t)
 			m.failAttempt(t, m.executionTimeoutReason(t), false, nil)
 		}
 	case state.Blocked:

@@ -324,6 +324,9 @@ func (m *Machine) assignTaskRun(t *state.TaskRun, a *assignment) *Refusal {
 	for _, member := range batch[1:] {
 		m.storeAssigned(member, a, batch)
 	}
+	if len(a.worker.LoadFailures) > 0 {
+		m.resumeAvoidance(m.st.MustTaskRun(t.ID))
+	}
 	return nil
 }
 
@@ -383,6 +386,7 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	if hasBoundKey {
 		m.pinReadyRuns(r.Sticky.ID, next.Worker)
 	}
+	m.noteAssignedFreeRun(r)
 	m.queueTimes = append(m.queueTimes, s.Now().Sub(t.QueuedAt))
 }
 

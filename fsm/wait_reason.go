@@ -419,6 +419,8 @@ type workerCounts struct {
 	// neverEvicting counts these full workers if they evict no key. outdated counts the workers that pass the same checks, but
 	// have an older version of the class.
 	atMax, neverEvicting, outdated int
+	// avoided is a worker that has room and slots, but whose loads fail. It doesn't count in withFreeSlots.
+	avoided *state.Worker
 	// resource counts the workers that pass the same checks, but lack the amount of the key.
 	resource resourceCounts
 	// missingLabel is a required label that an available worker lacks. missingLabelWorker is the ID of this worker.
@@ -483,7 +485,12 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 			if s.atMax++; w.Class(o.name).NeverEvicts {
 				s.neverEvicting++
 			}
-		case checkFreeSlots(c).code == "":
+		case checkFreeSlots(c).code != "":
+		case version.IsMethod() && c.run.UsesKey() && w.LoadFailuresOf(c.run.Sticky.ID.Space()).IsAvoided():
+			if s.avoided == nil || w.ID < s.avoided.ID {
+				s.avoided = w
+			}
+		default:
 			s.withFreeSlots++
 		}
 	}
@@ -552,6 +559,8 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
 	lacking := s.resource.withoutResource + s.resource.tooSmall + s.resource.full
 	switch r, suitable := v.MustRun(t.Run), s.largeEnough-s.outdated-lacking; {
+	case s.avoided != nil && s.withFreeSlots == 0:
+		return cause.Because(cause.WorkerAvoided, r.Sticky.ID.Space(), truncate(s.avoided.Name, maxQuotedValue))
 	case lacking > 0 && s.atMax == suitable:
 		return s.resource.reason(v, r.Sticky.ID, s.atMax)
 	case suitable == 0:

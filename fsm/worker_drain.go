@@ -105,13 +105,19 @@ func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 
 // handleWorkerTimer is called when the drain of a worker has reached its deadline or its last hand-over, when its stream of
 // steps has been closed for too long, or at the end of the time during which the scheduler avoids the worker because it has
-// often lost its lease. at is the time of the timer.
+// often lost its lease or failed loads. at is the time of the timer.
 func (m *Machine) handleWorkerTimer(w *state.Worker, at state.Instant) {
 	n := *w
 	if w.QuietUntil == at {
 		n.QuietUntil = 0
 		m.st.SetWorker(&n)
 		return
+	}
+	for _, f := range w.LoadFailures {
+		if f.AvoidedUntil == at {
+			m.endAvoidance(w, f.Space)
+			return
+		}
 	}
 	if w.Steps.EvictAt == at {
 		m.evictAfterClosedSteps(w)

@@ -360,6 +360,9 @@ func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) 
 	next.DrainBy, next.Drained, next.OwnMode, next.Paused = w.DrainBy, w.Drained, w.OwnMode, w.Paused
 	next.DrainSince, next.KeepsKeys, next.HandOverAt = w.DrainSince, w.KeepsKeys, w.HandOverAt
 	next.DrainKeys, next.Process = w.DrainKeys, w.Process
+	if sameProcess {
+		next.LoadFailures = w.LoadFailures
+	}
 	// The registration ends a drain that was completed or during which the worker unsubscribed. It also ends a mode that
 	// the previous process has set.
 	hasUnsubscribedInDrain := w.HasUnsubscribed() && w.Mode == state.ModeDraining

@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"iter"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -20,7 +19,10 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	// A shared call would otherwise bring a key back to the worker that it has just left for the next call.
 	next := fsm.OvertakenCall(d.view, run)
 	if wait := run.Sticky.Disk; wait != nil {
-		workers := d.view.WorkersOfDisk(t.Tenant, wait.Disk)
+		workers := slices.Collect(d.view.WorkersOfDisk(t.Tenant, wait.Disk))
+		if d.view.KeyNeed(run.Sticky.ID) != nil || slices.ContainsFunc(workers, func(w *state.Worker) bool { return d.mayBeAvoided(w, run) }) {
+			workers = slices.DeleteFunc(d.preferredWorkers(run, t), func(w *state.Worker) bool { return w.Disk != wait.Disk })
+		}
 		w, _ := d.bestWorkerAmong(workers, run, t, next)
 		if w == nil && next != nil && wait.IsHard() {
 			w, _ = d.bestWorkerAmong(workers, run, t, nil)
@@ -38,12 +40,12 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 }
 
 // bestWorkerAmong is like bestWorkerForKey, but examines each of some workers. The worker of the key's reservation comes first.
-func (d *decider) bestWorkerAmong(workers iter.Seq[*state.Worker], run *state.Run, t, next *state.TaskRun) (best *state.Worker, bestScore int64) {
-	need, avoided := d.view.KeyNeed(run.Sticky.ID), d.avoidedWorkers(run, t)
-	for w := range workers {
+func (d *decider) bestWorkerAmong(workers []*state.Worker, run *state.Run, t, next *state.TaskRun) (best *state.Worker, bestScore int64) {
+	need := d.view.KeyNeed(run.Sticky.ID)
+	for _, w := range workers {
 		d.spend(1 + len(w.Labels))
-		canStart := fsm.RejectReason(d.view, w, t) == "" && d.view.HasRoomFor(w, run.Sticky.ID) && d.suitsRun(w, run, t)
-		if !canStart || (next != nil && !fsm.CanRunAll(d.view, w, next)) || slices.Contains(avoided, w.ID) {
+		canStart := d.hasSlot(w, t) && d.view.HasRoomFor(w, run.Sticky.ID) && d.suitsRun(w, run, t)
+		if !canStart || (next != nil && !fsm.CanRunAll(d.view, w, next)) {
 			continue
 		}
 		score, _ := LabelScore(d.view.Wishes(t), w.Labels)
@@ -59,17 +61,25 @@ func (d *decider) bestWorkerAmong(workers iter.Seq[*state.Worker], run *state.Ru
 
 // bestWorkerForKey is the search of chooseWorkerForKey. Unless next is nil, the worker must be able to run it too.
 func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*state.Worker, string) {
-	if d.view.KeyNeed(run.Sticky.ID) != nil {
-		w, score := d.bestWorkerAmong(d.view.ServingWorkers(t.Tenant), run, t, next)
-		return w, reasonForScore(score)
+	if d.view.KeyNeed(run.Sticky.ID) == nil {
+		// The quick search skips the workers that may be avoided. That is right if it finds one whose loads don't fail.
+		w, score, hasSkipped := d.bestWorkerOfProfiles(run, t, next)
+		if !hasSkipped || (w != nil && w.LoadFailuresOf(run.Sticky.ID.Space()) == nil) {
+			return w, reasonForScore(score)
+		}
 	}
+	w, score := d.bestWorkerAmong(d.preferredWorkers(run, t), run, t, next)
+	return w, reasonForScore(score)
+}
+
+// bestWorkerOfProfiles is like bestWorkerAmong, but examines only the first workers of each profile. hasSkipped is true if it has left
+// out a worker that may be avoided.
+func (d *decider) bestWorkerOfProfiles(run *state.Run, t, next *state.TaskRun) (best *state.Worker, bestScore int64, hasSkipped bool) {
 	space, among := run.Sticky.ID.Space(), d.candidatesForRun(run, t)
 	if len(among.profiles) == 0 && run.Sticky.Strategy == definition.StrategySoft {
 		among = d.candidatesForTask(t)
 	}
 	fairShare := d.fairShareOfKeys(t, space)
-	var best *state.Worker
-	var bestScore int64
 	bestIsCrowded := false
 	for _, p := range among.profiles {
 		score, ok := LabelScore(d.view.Wishes(t), p.Labels)
@@ -79,7 +89,8 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 		if next != nil && !fsm.CanRunAll(d.view, p.Worker(), next) {
 			continue
 		}
-		w, isCrowded := d.leastLoadedWorkerForKey(p, run, t, fairShare)
+		w, isCrowded, hasSkippedHere := d.leastLoadedWorkerForKey(p, run, t, fairShare)
+		hasSkipped = hasSkipped || hasSkippedHere
 		var isBetter bool
 		switch {
 		case w == nil:
@@ -94,7 +105,7 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 			best, bestScore, bestIsCrowded = w, score, isCrowded
 		}
 	}
-	return best, reasonForScore(bestScore)
+	return best, bestScore, hasSkipped
 }
 
 // fairShareOfKeys returns 1.25 times the mean number of keys of a space on the workers for a task run, rounded up.
@@ -110,16 +121,22 @@ func (d *decider) fairShareOfKeys(t *state.TaskRun, space string) int {
 
 // leastLoadedWorkerForKey returns the least loaded worker of a profile that can take a task run and its key now, or nil.
 // isCrowded is true if each such worker has more keys than fairShare.
-func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *state.TaskRun, fairShare int) (found *state.Worker, isCrowded bool) {
+func (d *decider) leastLoadedWorkerForKey(
+	p *state.Profile, run *state.Run, t *state.TaskRun, fairShare int,
+) (found *state.Worker, isCrowded, hasSkipped bool) {
 	space := run.Sticky.ID.Space()
 	for _, quiet := range []bool{false, true} {
 		for w := range d.view.FreeWorkers(p, quiet) {
 			d.spend(1 + len(w.Labels))
-			if !d.view.HasRoomFor(w, run.Sticky.ID) || fsm.RejectReason(d.view, w, t) != "" || !d.suitsRun(w, run, t) {
+			if !d.view.HasRoomFor(w, run.Sticky.ID) || !d.hasSlot(w, t) || !d.suitsRun(w, run, t) {
+				continue
+			}
+			if d.mayBeAvoided(w, run) {
+				hasSkipped = true
 				continue
 			}
 			if d.view.CountKeysOn(w.ID, space) <= fairShare {
-				return w, false
+				return w, false, hasSkipped
 			}
 			if found == nil {
 				found = w
@@ -129,12 +146,12 @@ func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *s
 			break
 		}
 	}
-	return found, true
+	return found, true, hasSkipped
 }
 
 // suitsRun reports whether a worker could take the key of a run if it were idle and had room.
 func (d *decider) suitsRun(w *state.Worker, run *state.Run, t *state.TaskRun) bool {
-	if !run.SuitsDisk(w) || d.view.IsOutdated(w, run.Sticky.ID.Space()) || !d.view.CouldHold(w, run.Sticky.ID) {
+	if !run.SuitsDisk(w) || d.view.IsOutdatedFor(w, run.Sticky.ID) || !d.view.CouldHold(w, run.Sticky.ID) {
 		return false
 	}
 	if run.Sticky.Strategy == definition.StrategyHard {

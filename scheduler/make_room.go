@@ -20,6 +20,8 @@ import (
 // free run needs, or a displaced key itself. So an overdue call also makes room on the workers that have a free slot now, and counts
 // only the room that will come soon.
 //
+// A close can hang too. After fsm.RoomPatience its room no longer counts, and another key leaves, if possible on another worker.
+//
 // Only calls become overdue, so keys that only workflows use never leave with unfinished runs. make_room_by_amount.go takes the same
 // steps for a key that needs an amount of a resource.
 
@@ -30,17 +32,71 @@ const (
 	// keys that were idle least recently come first.
 	maxExaminedBusyKeys = 4096
 	minExaminedBusyKeys = 16
+	// slowClosesUntilStalled is the number of slow closes from which no further key leaves a worker in their place. Probably all its
+	// closes are slow then, and each one takes a slot and blocks the calls of its key.
+	slowClosesUntilStalled = 2
 )
 
 // makeRoomForKey is called when the first task run of a cohort has found no worker for its key. If all suitable workers
 // are at their max, it evicts the keys that have been idle longest, but no more than keys wait in the cohort. It returns
 // true if a key is gone at once, because its worker has no free workflow.
 func (d *decider) makeRoomForKey(t *state.TaskRun) bool {
-	if d.makeRoomByAmount(t) {
+	if d.needsAmount(t) {
+		d.reserveRoom(t)
 		return false
 	}
 	full := d.findFullWorkers(t)
 	return len(full.evicting) > 0 && d.evictForCohort(t, full.evicting, full.closing)
+}
+
+// isOverdue reports whether t is a call that has waited long enough to displace busy keys.
+func (d *decider) isOverdue(t *state.TaskRun) bool {
+	return fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience
+}
+
+// hasSlot reports whether a worker could start t now, apart from the rules for its key.
+func (d *decider) hasSlot(w *state.Worker, t *state.TaskRun) bool {
+	return fsm.RejectReason(d.view, w, t) == ""
+}
+
+// hasSlotSoon reports whether a worker has a free slot for t, or will have one after a free run that has begun and isn't slow.
+func (d *decider) hasSlotSoon(w *state.Worker, t *state.TaskRun) bool {
+	if d.hasSlot(w, t) {
+		return true
+	}
+	for b := range d.view.BindingsOn(w.ID, state.BindingFreeing) {
+		if d.spend(1); !d.view.IsSlowToClose(b) && d.view.MustTaskRun(d.view.MustRun(b.FreeRun).Tasks[0]).Status.Held() {
+			return true
+		}
+	}
+	return false
+}
+
+// countSlowCloses counts the keys of a space on a worker that are slow to close.
+func (d *decider) countSlowCloses(w *state.Worker, space string) (n int) {
+	for b := range d.view.BindingsInPhase(w.ID, state.BindingFreeing, space) {
+		if d.spend(1); d.view.IsSlowToClose(b) {
+			n++
+		}
+	}
+	return n
+}
+
+// workersWithoutRoom returns the preferred workers that lack room for the key of t. It returns none if t only waits for a slot, or for its
+// turn. An overdue call doesn't wait for a slot of a worker with room; hasRoomElsewhere is true if there is such a worker.
+func (d *decider) workersWithoutRoom(t *state.TaskRun) (full []*state.Worker, hasRoomElsewhere bool) {
+	run, isOverdue := d.view.MustRun(t.Run), d.isOverdue(t)
+	for _, w := range d.preferredWorkers(run, t) {
+		switch {
+		case !d.view.HasRoomFor(w, run.Sticky.ID):
+			full = append(full, w)
+		case !isOverdue || d.hasSlot(w, t):
+			return nil, false
+		default:
+			hasRoomElsewhere = true
+		}
+	}
+	return full, hasRoomElsewhere
 }
 
 // fullWorkers describes the workers that could take a waiting key if they had room.
@@ -54,35 +110,33 @@ type fullWorkers struct {
 }
 
 func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
-	run := d.view.MustRun(t.Run)
-	space := run.Sticky.ID.Space()
+	space := d.view.MustRun(t.Run).Sticky.ID.Space()
 	if d.view.CountKeysOf(t.Tenant, space) == 0 {
 		return fullWorkers{}
 	}
 	full.space = space
-	isOverdue, hasRoomElsewhere := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, false
-	avoided := d.avoidedWorkers(run, t)
-	for w := range d.view.ServingWorkers(t.Tenant) {
-		d.spend(1 + len(w.Labels))
-		if !d.suitsRun(w, run, t) || slices.Contains(avoided, w.ID) {
-			continue
-		}
-		hasSlot := isOverdue && fsm.RejectReason(d.view, w, t) == ""
-		if d.view.HasRoomFor(w, run.Sticky.ID) {
-			if !isOverdue || hasSlot {
-				return fullWorkers{} // the task run only waits for a slot, or for its turn
-			}
-			hasRoomElsewhere = true
-			continue
-		}
+	workers, hasRoomElsewhere := d.workersWithoutRoom(t)
+	isOverdue := d.isOverdue(t)
+	isStalled := func(w *state.Worker) bool { return d.countSlowCloses(w, space) >= slowClosesUntilStalled }
+	if slices.ContainsFunc(workers, func(w *state.Worker) bool { return !w.Class(space).NeverEvicts && !isStalled(w) }) {
+		workers = slices.DeleteFunc(workers, isStalled)
+	}
+	for _, w := range workers {
 		if !w.Class(space).NeverEvicts {
-			if full.evicting = append(full.evicting, w.ID); hasSlot {
+			if full.evicting = append(full.evicting, w.ID); isOverdue && d.hasSlot(w, t) {
 				full.withSlot = append(full.withSlot, w.ID)
 			}
 		}
-		if full.closing += d.roomAfterClosing(w, space); isOverdue {
-			full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space) - d.countKeysInGrace(w, space)
-			full.closingSoon += d.roomSoon(w, space, hasSlot)
+		room := d.roomAfterClosing(w, space)
+		if slow := d.countSlowCloses(w, space); slow < slowClosesUntilStalled {
+			room = max(0, room-slow)
+		}
+		if full.closing += room; !isOverdue {
+			continue
+		}
+		full.finishing += d.view.CountInPhase(w.ID, state.BindingFinishing, space) - d.countKeysInGrace(w, space)
+		if full.closingSoon += d.countKeysAwaitingSharedCalls(w, space); d.hasSlotSoon(w, t) {
+			full.closingSoon += room
 		}
 	}
 	if hasRoomElsewhere {
@@ -92,28 +146,14 @@ func (d *decider) findFullWorkers(t *state.TaskRun) (full fullWorkers) {
 	return full
 }
 
-// roomSoon is like roomAfterClosing, but returns 0 if the free runs wait for a slot. It adds the keys that wait only for shared calls.
-func (d *decider) roomSoon(w *state.Worker, space string, hasSlot bool) int {
-	room := 0
-	if hasSlot || d.isFreeing(w) {
-		room = d.roomAfterClosing(w, space)
-	}
+// countKeysAwaitingSharedCalls counts the closing keys of a worker that wait only for the short grace of shared calls.
+func (d *decider) countKeysAwaitingSharedCalls(w *state.Worker, space string) (n int) {
 	for b := range d.view.BindingsInPhase(w.ID, state.BindingFinishing, space) {
 		if d.spend(1); b.SharedUntil != 0 {
-			room++
+			n++
 		}
 	}
-	return room
-}
-
-// isFreeing reports whether a worker has begun a free run.
-func (d *decider) isFreeing(w *state.Worker) bool {
-	for b := range d.view.BindingsOn(w.ID, state.BindingFreeing) {
-		if d.spend(1); d.view.MustTaskRun(d.view.MustRun(b.FreeRun).Tasks[0]).Status.Held() {
-			return true
-		}
-	}
-	return false
+	return n
 }
 
 // servesMuchLaterWork reports whether a worker's free slots would stay unused, or go to work that came fsm.RoomPatience after t.
@@ -154,7 +194,11 @@ func (d *decider) makeRoomForOverdueCalls(cohorts cohortQueue) {
 			return
 		}
 		t, ok := d.view.TaskRun(head.Task)
-		if !ok || !t.IsAssignable() || fsm.WaitForRoom(d.view, t) < fsm.RoomPatience || d.makeRoomByAmount(t) {
+		if !ok || !t.IsAssignable() || !d.isOverdue(t) {
+			continue
+		}
+		if d.needsAmount(t) {
+			d.reserveRoom(t)
 			continue
 		}
 		full := d.findFullWorkers(t)
@@ -177,7 +221,7 @@ func (d *decider) displaceForCohort(t *state.TaskRun, full fullWorkers) {
 		return
 	}
 	for _, b := range d.displaceableKeys(t, full.evicting) {
-		leavesSoon := fsm.IsBetweenCalls(d.view, b.ID) && fsm.RejectReason(d.view, d.view.MustWorker(b.Worker), t) == ""
+		leavesSoon := fsm.IsBetweenCalls(d.view, b.ID) && d.hasSlot(d.view.MustWorker(b.Worker), t)
 		if isNeeded := missing > 0 || (missingSoon > 0 && leavesSoon); !isNeeded {
 			continue
 		}
@@ -287,12 +331,18 @@ func (d *decider) countWaitingKeys(t *state.TaskRun, minWait time.Duration, limi
 	return len(keys)
 }
 
-// longestIdleKey returns the binding of a space that has been idle longest on one of the workers, or nil.
-func (d *decider) longestIdleKey(workers []state.WorkerID, space string) (oldest *state.Binding) {
+// longestIdleKey returns the binding of a space that has been idle longest on one of the workers, or nil. Workers with a slow close
+// come last.
+func (d *decider) longestIdleKey(workers []state.WorkerID, space string) *state.Binding {
+	var oldest, oldestBesideSlowClose *state.Binding
 	for _, id := range workers {
-		if b := d.view.OldestBinding(id, state.BindingIdle, space); b != nil && (oldest == nil || b.LastUse < oldest.LastUse) {
+		switch b := d.view.OldestBinding(id, state.BindingIdle, space); {
+		case b == nil, oldest != nil && b.LastUse >= oldest.LastUse:
+		case d.countSlowCloses(d.view.MustWorker(id), space) == 0:
 			oldest = b
+		case oldestBesideSlowClose == nil || b.LastUse < oldestBesideSlowClose.LastUse:
+			oldestBesideSlowClose = b
 		}
 	}
-	return oldest
+	return cmp.Or(oldest, oldestBesideSlowClose)
 }

@@ -9,114 +9,114 @@ import (
 )
 
 // This file makes room for a key that waits for its amount of a resource; see fsm/class_resource.go. Its steps are those of make_room.go:
-// idle keys leave at once, and busy keys after fsm.RoomPatience. But any victim makes room for one place of max_keys, whereas an amount
-// can need several victims on one worker. So the key gets a plan for each worker, and reserves its amount where the plan is best.
+// idle keys leave at once, and busy keys after fsm.RoomPatience. But any eviction makes room for one place of max_keys, whereas an amount
+// can need several victims on one worker. So planRoom makes a plan for each worker, choosePlan picks one, and reserveRoom carries it
+// out. Only reserveRoom changes the draft.
 //
 // No key leaves for a plan that is incomplete. An overdue key without a complete plan reserves a worker all the same. No other key comes
-// there then, so the plan is complete when the present keys have ended their first call and their stay.
-//
-// A reservation stays on its worker for fsm.RoomPatience, so that its victims don't leave in vain. After that, or while its plan is
-// incomplete, it moves if the plan of another worker is faster.
+// there then, so the plan is complete when the present keys can be displaced.
 
 // maxReservations limits the reservations of one resource on a worker, because each check for room reads them.
 const maxReservations = 32
 
-// pace says what a key still waits for if it follows a plan. The fastest comes first.
-type pace int
+// delay is the slowest thing that a key waits for if it follows a plan. The shortest comes first.
+type delay int
 
 const (
-	afterFreeRuns pace = iota
-	afterSlot          // the worker's slots are in use
-	afterCalls         // a victim must first end its call
-	afterStays         // the plan is incomplete
+	forFreeRuns   delay = iota
+	forSlot             // the worker's slots are in use
+	forUserCode         // a victim must first end its call, or closes are slow on the worker
+	forProtection       // the plan is incomplete
 )
 
 // roomPlan is a way to make room on one worker.
 type roomPlan struct {
 	worker  *state.Worker
 	victims []*state.Binding
-	pace    pace
+	delay   delay
 	// missing is the amount that an incomplete plan lacks.
 	missing state.Amount
 	score   int64
 }
 
 // compare orders the better plan first. Among equally fast plans, that is the one whose victims were used least recently.
-func (p *roomPlan) compare(other *roomPlan) int {
-	if isFree, isOtherFree := p.isFree(), other.isFree(); isFree != isOtherFree {
-		if isFree {
-			return -1
-		}
-		return 1
+func (p *roomPlan) compare(other *roomPlan) int { return slices.Compare(p.costs(), other.costs()) }
+
+// costs returns the disadvantages of a plan, the most important first.
+func (p *roomPlan) costs() []int64 {
+	var isCostly, busy, lastUse int64
+	if len(p.victims) > 0 || p.delay > forSlot {
+		isCostly = 1
 	}
-	return cmp.Or(
-		cmp.Compare(p.pace, other.pace), cmp.Compare(p.countBusy(), other.countBusy()), cmp.Compare(other.score, p.score),
-		cmp.Compare(p.missing, other.missing), cmp.Compare(p.lastUse(), other.lastUse()),
-	)
-}
-
-// isFree reports whether the plan needs neither a victim nor the end of a victim's call.
-func (p *roomPlan) isFree() bool { return len(p.victims) == 0 && p.pace <= afterSlot }
-
-func (p *roomPlan) countBusy() (n int) {
 	for _, b := range p.victims {
-		if b.Phase == state.BindingBusy {
-			n++
+		if lastUse = max(lastUse, int64(b.LastUse)); b.Phase == state.BindingBusy {
+			busy++
 		}
 	}
-	return n
+	return []int64{isCostly, int64(p.delay), busy, -p.score, int64(p.missing), lastUse}
 }
 
-func (p *roomPlan) lastUse() (latest state.Seq) {
-	for _, b := range p.victims {
-		latest = max(latest, b.LastUse)
-	}
-	return latest
-}
-
-// makeRoomByAmount reserves room for the key of a task run that has found no worker. It returns false if the key needs no amount on any
-// suitable worker, so that only max_keys can be in its way.
-func (d *decider) makeRoomByAmount(t *state.TaskRun) (needsAmount bool) {
+// needsAmount reports whether the key of t needs an amount on a worker that suits it. Otherwise, only max_keys can be in its way.
+func (d *decider) needsAmount(t *state.TaskRun) bool {
 	run, need := d.view.MustRun(t.Run), d.needOf(t)
 	if need == nil || need.Amount == 0 {
 		return false
 	}
-	isOverdue, avoided := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, d.avoidedWorkers(run, t)
-	isTied := d.isTiedToReservation(t, need)
-	var workers []*state.Worker
-	waitsForSlot := false
 	for w := range d.view.ServingWorkers(t.Tenant) {
-		d.spend(1 + len(w.Labels))
-		if !d.suitsRun(w, run, t) || slices.Contains(avoided, w.ID) {
-			continue
-		}
-		hasDemand := d.view.DemandOn(w, need.ID).Amount > 0
-		needsAmount = needsAmount || hasDemand
-		switch {
-		case !d.view.HasRoomFor(w, need.ID):
-			if hasDemand && (!isTied || w.ID == need.Worker) {
-				workers = append(workers, w)
-			}
-		case !isOverdue || fsm.RejectReason(d.view, w, t) == "":
-			return true // the task run only waits for a slot, or for its turn
-		default:
-			waitsForSlot = true
+		if d.spend(1); w.Resource(need.ID.Space()) != nil && d.suitsRun(w, run, t) {
+			return true
 		}
 	}
-	plan := d.choosePlan(t, need, workers, waitsForSlot)
-	if plan == nil || (plan.worker.ID == need.Worker && len(plan.victims) == 0) || d.reachedMaxAssignments() {
-		return needsAmount
+	return false
+}
+
+// reserveRoom reserves the amount of the key of t on the worker with the best plan, and evicts the plan's victims.
+func (d *decider) reserveRoom(t *state.TaskRun) {
+	plan := d.choosePlan(t)
+	if plan == nil || (plan.worker.ID == d.needOf(t).Worker && len(plan.victims) == 0) || d.reachedMaxAssignments() {
+		return
 	}
 	if d.tryCommand(fsm.NewReservation(t, plan.worker.ID, plan.victims[:min(len(plan.victims), fsm.MaxVictims)])) {
 		d.hasChangedReservations = true
 		d.incomplete = true                     // the key has left its cohort, whose next key needs room too
 		d.assignParked(plan.worker.ID, true, 0) // the free runs
 	}
-	return needsAmount
 }
 
-// isTiedToReservation reports whether the key of t has a reservation that must not move yet.
-func (d *decider) isTiedToReservation(t *state.TaskRun, need *state.KeyNeed) bool {
+// choosePlan returns the best plan for the key of t, or nil. A reservation moves only to a faster plan.
+func (d *decider) choosePlan(t *state.TaskRun) *roomPlan {
+	need := d.needOf(t)
+	workers, hasRoomElsewhere := d.workersWithoutRoom(t)
+	if len(workers) > 0 && d.mustKeepReservation(t) {
+		workers = slices.DeleteFunc(workers, func(w *state.Worker) bool { return w.ID != need.Worker })
+	}
+	var current *roomPlan
+	var others []*roomPlan
+	for _, w := range workers {
+		switch p := d.planRoom(w, t); {
+		case p == nil:
+		case w.ID == need.Worker && !hasRoomElsewhere:
+			current = p
+		default:
+			others = append(others, p)
+		}
+	}
+	isBetter := func(p *roomPlan) bool { return current == nil || p.delay < current.delay }
+	if hasRoomElsewhere || (current != nil && current.delay == forSlot) {
+		// While all work waits long for slots, room on a further worker wouldn't start t sooner.
+		isBetter = func(p *roomPlan) bool { return p.delay == forFreeRuns && d.servesMuchLaterWork(p.worker.ID, t) }
+	}
+	slices.SortStableFunc(others, (*roomPlan).compare)
+	if i := slices.IndexFunc(others, isBetter); i >= 0 {
+		return others[i]
+	}
+	return current
+}
+
+// mustKeepReservation reports whether the key of t has a reservation that must not move yet. A reservation with a complete plan stays
+// for fsm.RoomPatience, so that its victims don't leave in vain.
+func (d *decider) mustKeepReservation(t *state.TaskRun) bool {
+	need := d.needOf(t)
 	w, isReserved := d.view.Worker(need.Worker)
 	if !isReserved || d.view.Now().Sub(need.ReservedAt) >= fsm.RoomPatience {
 		return false
@@ -126,95 +126,76 @@ func (d *decider) isTiedToReservation(t *state.TaskRun, need *state.KeyNeed) boo
 		return true
 	}
 	plan := d.planRoom(w, t)
-	return plan == nil || plan.pace != afterStays
+	return plan == nil || plan.delay != forProtection
 }
 
-// choosePlan returns the best plan for the key of t on some workers, or nil. waitsForSlot is true if another worker has room already.
-func (d *decider) choosePlan(t *state.TaskRun, need *state.KeyNeed, workers []*state.Worker, waitsForSlot bool) *roomPlan {
-	var own *roomPlan
-	var others []*roomPlan
-	for _, w := range workers {
-		switch p := d.planRoom(w, t); {
-		case p == nil:
-		case w.ID == need.Worker && !waitsForSlot:
-			own = p
-		default:
-			others = append(others, p)
-		}
+// mayReserve reports whether the key of t has its reservation on a worker, or may add one there.
+func (d *decider) mayReserve(w *state.Worker, t *state.TaskRun) bool {
+	if !fsm.MayReserve(d.view, w, t) {
+		return false
 	}
-	// While all work waits long for slots, room on a further worker wouldn't start t sooner; see servesMuchLaterWork.
-	lacksOnlySlot := waitsForSlot || (own != nil && own.pace == afterSlot)
-	slices.SortStableFunc(others, (*roomPlan).compare)
-	for _, p := range others {
-		switch {
-		case lacksOnlySlot:
-			if p.pace == afterFreeRuns && d.servesMuchLaterWork(p.worker.ID, t) {
-				return p
-			}
-		case own == nil || p.pace < own.pace:
-			return p
-		}
+	need := d.needOf(t)
+	earlier := len(slices.Collect(d.view.ReservationsBefore(w, need.ID)))
+	if d.spend(taskRunCost + earlier); earlier == 0 || w.ID == need.Worker {
+		return true
 	}
-	return own
+	// Free runs get slots before new keys do. So the first key would wait for the victims of all the others.
+	wouldDelayOthers := !d.isOverdue(t) && !d.hasSlotSoon(w, t)
+	followsIncompletePlan := !d.view.RoomFor(w, need.ID).Later.Covers(state.Room{})
+	return earlier < maxReservations && !wouldDelayOthers && !followsIncompletePlan
 }
 
 // planRoom returns the fastest plan for the key of t on a worker, or nil if the key can't reserve this worker now.
 func (d *decider) planRoom(w *state.Worker, t *state.TaskRun) *roomPlan {
-	need := d.needOf(t)
-	if !fsm.MayReserve(d.view, w, t) {
+	if !d.mayReserve(w, t) {
 		return nil
 	}
-	room, demand := fsm.RoomForCall(d.view, w, t), d.view.DemandOn(w, need.ID)
-	isOverdue, isOwn := fsm.WaitForRoom(d.view, t) >= fsm.RoomPatience, w.ID == need.Worker
-	plan := &roomPlan{worker: w}
+	need, plan := d.needOf(t), &roomPlan{worker: w}
 	plan.score, _ = LabelScore(d.view.Wishes(t), w.Labels)
 	if !d.hasSlotSoon(w, t) {
-		plan.pace = afterSlot
+		plan.delay = forSlot
 	}
-	earlier := len(slices.Collect(d.view.ReservationsBefore(w, need.ID)))
-	d.spend(taskRunCost + earlier)
-	// Free runs get slots before new keys do. So the first key would wait for the victims of all the others.
-	wouldDelayOthers := earlier > 0 && plan.pace == afterSlot && !isOverdue
-	followsIncompletePlan := earlier > 0 && !d.view.RoomFor(w, need.ID).Later.Covers(state.Room{})
-	if !isOwn && (earlier >= maxReservations || wouldDelayOthers || followsIncompletePlan) {
-		return nil
+	room, needed, isReserved := fsm.RoomForCall(d.view, w, t), d.view.RoomNeededOn(w, need.ID), w.ID == need.Worker
+	slowCloses := 0
+	for _, space := range w.RivalSpaces(need.ID.Space()) {
+		slowCloses += d.countSlowCloses(w, space)
+	}
+	if slowCloses > 0 && !room.Soon.Covers(needed) {
+		if plan.delay = forUserCode; slowCloses >= slowClosesUntilStalled {
+			room.Soon = room.Later
+		}
 	}
 	// A key that closes after its call gets some time, before others leave in its place.
 	isPatient := fsm.WaitForRoom(d.view, t) < 2*fsm.RoomPatience
-	if isOwn {
+	if isReserved {
 		isPatient = d.view.Now().Sub(need.ReservedAt) < fsm.RoomPatience
 	}
-	mayWaitForCalls := isPatient && room.Later.Covers(demand) && !room.Soon.Covers(demand)
-	search := victimSearch{space: need.ID.Space(), missing: demand.Beyond(room.Soon)}
-	if !isOwn || !mayWaitForCalls {
-		if search.add(d.idleVictims(w, t, search)); search.isComplete() {
-			plan.victims = search.needed()
-			return plan
+	waitsForCalls := isPatient && room.Later.Covers(needed) && !room.Soon.Covers(needed)
+
+	search := victimSearch{space: need.ID.Space(), missing: needed.Beyond(room.Soon)}
+	if !isReserved || !waitsForCalls {
+		search.add(d.idleVictims(w, t, search))
+	}
+	switch {
+	case search.isComplete():
+	case !isReserved && !d.isOverdue(t):
+		return nil
+	case waitsForCalls:
+		plan.delay = forUserCode
+		return plan
+	default:
+		betweenCalls, inCalls := d.busyVictims(w, t, search.space)
+		if search.add(betweenCalls); !search.isComplete() {
+			plan.delay, search.missing = forUserCode, needed.Beyond(room.Later)
+			search.add(inCalls)
 		}
 	}
-	if !isOverdue && !isOwn {
-		return nil
-	}
-	if mayWaitForCalls {
-		plan.pace = afterCalls
-		return plan
-	}
-	betweenCalls, inCalls := d.busyVictims(w, t, search.space)
-	if search.add(betweenCalls); !search.isComplete() {
-		plan.pace, search.missing = afterCalls, demand.Beyond(room.Later)
-		search.add(inCalls)
-	}
 	if !search.isComplete() {
-		plan.pace, plan.missing = afterStays, search.missing.Beyond(search.found).Amount
+		plan.delay, plan.missing = forProtection, search.missing.Beyond(search.found).Amount
 		return plan
 	}
 	plan.victims = search.needed()
 	return plan
-}
-
-// hasSlotSoon reports whether a worker has a free slot for t, or runs a free run, after which it will have one.
-func (d *decider) hasSlotSoon(w *state.Worker, t *state.TaskRun) bool {
-	return fsm.RejectReason(d.view, w, t) == "" || d.isFreeing(w)
 }
 
 // idleVictims returns enough idle keys of a worker to complete a search, if it has enough. The longest idle key comes first.

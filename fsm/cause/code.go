@@ -391,6 +391,7 @@ const (
 	WorkersKeepKeys Code = "NO_ROOM_FOR_KEY/NO_EVICTION"
 	WorkersOutdated Code = "NEWER_VERSION_AWAITED"
 	WorkerOutdated  Code = "NEWER_VERSION_AWAITED/WORKER"
+	WorkerAvoided   Code = "WORKER_AVOIDED"
 )
 
 // Reasons for cancelling the free run of a sticky key.

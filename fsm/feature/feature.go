@@ -371,6 +371,14 @@ var (
 	FullMethodPatience = Feature{11, "the full wait for a removed method"}
 	// CallsInGrace lets a leaving key start calls while it waits for the open requests at its ports.
 	CallsInGrace = Feature{11, "calls of a key that waits for open requests"}
+	// AvoidedWorkers makes new keys prefer other workers after a worker has failed the loads of several keys.
+	AvoidedWorkers = Feature{11, "avoiding workers whose loads fail"}
+	// SlowLoads keeps the room of a key whose load has outlasted its call, so that a repeated call finds the instance.
+	SlowLoads = Feature{11, "keys that stay while they load"}
+	// SlowCloses lets keys make room elsewhere instead of waiting for a free run that hangs.
+	SlowCloses = Feature{11, "keys that don't wait for a slow close"}
+	// VersionsOfDisks lets a key with a folder compare the versions of its own disk's workers.
+	VersionsOfDisks = Feature{11, "versions that count for each disk"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

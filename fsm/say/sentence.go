@@ -84,6 +84,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.DiskUnknown:            {"is not a known disk", "see `limpet disk list`"},
 	cause.DiskInUse:              {"still has a worker", "stop its workers first, or give up the folder of a single key with --key CLASS/KEY"},
 	cause.WorkersOutdated:        {text: "only workers with version {2} of the class {1q} get new keys, and none of them can take it now"},
+	cause.WorkerAvoided:          {text: "waits for another worker than {2q}, on which the loads of the class {1q} keep failing"},
 	cause.WorkerOutdated:         {text: "has an older version of the class {1q} than another worker"},
 	cause.WorkerAtMax:            {text: "has no room for another key of the space {1q}"},
 

@@ -143,7 +143,11 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.WorkersOutdated: {
 		Wait, "only workers with version {2} of the class {1q} get new keys, and none of them can take it now", "such a worker is connected and active, or all of them have stopped", diagnosticCommand("limpet worker list"),
-		"No key goes to a worker with a lower `version` while one with a higher version has a lease and isn't draining, even if it is paused. To roll back, stop or drain the newer workers.",
+		"No key goes to a worker with a lower `version` while one with a higher version has a lease and isn't draining, even if it is paused. A key with a folder compares only the workers of its disk, unless newer code has had the key. To roll back, stop or drain the newer workers.",
+	},
+	cause.WorkerAvoided: {
+		Wait, "only the worker {2q} could take the key now, and its loads of the class {1q} keep failing", "another worker has a slot and room, or that worker gets its next try", diagnosticCommand("limpet worker list"),
+		"The loads of three keys have [failed or timed out](../classes/resources.md#failed-loads) in a row on that worker, so new keys wait for other workers. Its log has the errors. Repair or stop it; a restart or a completed load ends the avoidance.",
 	},
 	cause.HardDiskGone: {
 		Blocked, hardDiskText + diskGoneText, "a worker with this disk starts, or you give up the disk's files with `limpet disk forget {2}`", diagnosticCommand(disksCommand),

@@ -2,6 +2,7 @@ package state
 
 import (
 	"iter"
+	"strconv"
 	"strings"
 	"time"
 
@@ -37,6 +38,14 @@ type KeyFolder struct {
 	// IsHard and Wait are the [FolderOptions] at the latest load. They must apply while the class has no worker too.
 	IsHard bool
 	Wait   time.Duration
+	// Code is the version of the class at the key's latest load or commit.
+	Code CodeVersion
+}
+
+// CodeVersion is the version of a class in a worker's code. IsKnown is false in the records from below level 11.
+type CodeVersion struct {
+	IsKnown bool
+	Version int32
 }
 
 // Fields implements codec.Object.
@@ -47,6 +56,8 @@ func (f *KeyFolder) Fields(c *codec.Codec) {
 	codec.Num(c, 4, &f.Fence)
 	codec.Flag(c, 5, &f.IsHard)
 	codec.Num(c, 6, &f.Wait)
+	codec.Flag(c, 10, &f.Code.IsKnown)
+	codec.Num(c, 11, &f.Code.Version)
 }
 
 // FolderOf returns the folder of a key, which can be nil. It returns nil if the key has none, or if its folder or its disk was given up.
@@ -84,6 +95,8 @@ type DiskWait struct {
 	Since, Until Instant
 	// IsOver is true if a SOFT key has waited long enough, and only prefers its disk.
 	IsOver bool
+	// Code is a copy of [KeyFolder.Code], because it decides which workers suit the run.
+	Code CodeVersion
 }
 
 // Fields implements codec.Object.
@@ -92,6 +105,17 @@ func (w *DiskWait) Fields(c *codec.Codec) {
 	codec.Num(c, 2, &w.Since)
 	codec.Num(c, 3, &w.Until)
 	codec.Flag(c, 4, &w.IsOver)
+	codec.Flag(c, 10, &w.Code.IsKnown)
+	codec.Num(c, 11, &w.Code.Version)
+}
+
+// diskCohort returns the part of a run's cohort that depends on the folder of its key.
+func (r *Run) diskCohort() string {
+	if r.Sticky == nil || r.Sticky.Disk == nil || !r.Sticky.Disk.Code.IsKnown {
+		return r.NeededDisk()
+	}
+	wait := r.Sticky.Disk
+	return wait.Disk + "/" + strconv.Itoa(int(wait.Code.Version)) + "/" + strconv.FormatBool(wait.IsOver)
 }
 
 // IsHard reports whether the wait has no end.

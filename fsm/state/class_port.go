@@ -62,8 +62,10 @@ func (n *NodeTraffic) Fields(c *codec.Codec) {
 	codec.Num(c, 4, &n.Grace)
 }
 
-// IsInUse reports whether a bound key has unfinished runs or active traffic.
-func (v View) IsInUse(b *Binding) bool { return b.Traffic.IsActive() || v.KeyHasRuns(b.ID) }
+// IsInUse reports whether a bound key has unfinished runs or active traffic, or awaits a call for its slow load.
+func (v View) IsInUse(b *Binding) bool {
+	return b.Traffic.IsActive() || b.AwaitsCallUntil != 0 || v.KeyHasRuns(b.ID)
+}
 
 // AdmitsRunsInGrace reports whether a leaving key still admits runs, because an open request at its ports may wait for one.
 // A key that moves can't: its next run needs another worker, and later runs must not overtake that run.

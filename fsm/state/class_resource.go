@@ -82,8 +82,8 @@ func (r Room) Plus(x Room) Room { return Room{r.Amount + x.Amount, r.Keys + x.Ke
 // Minus returns the difference of two rooms.
 func (r Room) Minus(x Room) Room { return Room{r.Amount - x.Amount, r.Keys - x.Keys} }
 
-// Covers reports whether r is enough for demand.
-func (r Room) Covers(demand Room) bool { return r.Amount >= demand.Amount && r.Keys >= demand.Keys }
+// Covers reports whether r is at least the needed room.
+func (r Room) Covers(needed Room) bool { return r.Amount >= needed.Amount && r.Keys >= needed.Keys }
 
 // Beyond returns the part of r that x doesn't cover.
 func (r Room) Beyond(x Room) Room { return Room{max(0, r.Amount-x.Amount), max(0, r.Keys-x.Keys)} }
@@ -129,9 +129,9 @@ func (v View) HeldAmount(w *Worker, name string) (sum Amount) {
 	return sum
 }
 
-// DemandOn returns the room that a key without a binding needs on a worker. It is zero if the key's class has no resource there, or
+// RoomNeededOn returns the room that a key without a binding needs on a worker. It is zero if the key's class has no resource there, or
 // if the cluster doesn't know the key's amount. A deploy can rename the resource, so the name doesn't matter.
-func (v View) DemandOn(w *Worker, id KeyID) Room {
+func (v View) RoomNeededOn(w *Worker, id KeyID) Room {
 	if need := v.KeyNeed(id); need != nil && w.Resource(id.Space()) != nil {
 		return RoomOfKey(id, need.Amount, id.Space())
 	}
@@ -144,7 +144,7 @@ func (v View) CouldHold(w *Worker, id KeyID) bool {
 	if r == nil {
 		return true
 	}
-	amount := v.DemandOn(w, id).Amount
+	amount := v.RoomNeededOn(w, id).Amount
 	if b, isBound := v.Binding(id); isBound {
 		amount = b.Amount
 	}
@@ -157,13 +157,13 @@ func (v View) HasRoomFor(w *Worker, id KeyID) bool {
 	if r == nil {
 		return v.HasRoomForKey(w, id.Space())
 	}
-	demand := v.DemandOn(w, id)
-	return r.Total > 0 && (demand.Amount == 0 || v.RoomFor(w, id).Now.Covers(demand))
+	needed := v.RoomNeededOn(w, id)
+	return r.Total > 0 && (needed.Amount == 0 || v.RoomFor(w, id).Now.Covers(needed))
 }
 
 // Outlook is the room that a key has on a worker now, and will have when keys that are closing have left.
 type Outlook struct {
-	// Soon includes the closing keys that wait for no call, and Later includes all of them. Neither includes stuck keys.
+	// Soon includes the closing keys that wait for no call and aren't slow to close, and Later includes all of them. Neither includes stuck keys.
 	Now, Soon, Later Room
 }
 
@@ -207,7 +207,7 @@ func (v View) RoomFor(w *Worker, id KeyID) Outlook {
 		}
 		room := RoomOfKey(b.ID, b.Amount, space)
 		out.Later, closing[b.MakesRoomFor] = out.Later.Plus(room), closing[b.MakesRoomFor].Plus(room)
-		if v.OldestOrdinaryRun(b.ID, KeyStaying) == nil {
+		if v.OldestOrdinaryRun(b.ID, KeyStaying) == nil && !v.IsSlowToClose(b) {
 			out.Soon = out.Soon.Plus(room)
 		} else {
 			slow[b.MakesRoomFor] = slow[b.MakesRoomFor].Plus(room)

@@ -62,6 +62,60 @@ func (w *Worker) HasClassUntilIdle() bool {
 	return slices.ContainsFunc(w.Classes, func(c WorkerClass) bool { return c.KeepsUntilIdle })
 }
 
+// keysUntilBroken is the number of different keys whose loads must fail in a row before their worker is avoided.
+const keysUntilBroken = 3
+
+// LoadFailures describes the loads of one class that have failed on a worker since the last one completed. fsm/class_load.go has the rules.
+type LoadFailures struct {
+	Space string
+	// Keys contains the hashes of the first keys that have failed. Since is the time of the first failure.
+	Keys  []string
+	Since Instant
+	// AvoidedUntil is the end of the time in which new keys prefer other workers, or 0.
+	AvoidedUntil Instant
+}
+
+// Fields implements codec.Object.
+func (f *LoadFailures) Fields(c *codec.Codec) {
+	codec.Name(c, 1, &f.Space)
+	codec.Strs(c, 2, &f.Keys)
+	codec.Num(c, 3, &f.Since)
+	codec.Num(c, 4, &f.AvoidedUntil)
+}
+
+// IsBroken reports whether so many keys have failed that the worker is the likely cause. It accepts a nil receiver.
+func (f *LoadFailures) IsBroken() bool {
+	return f != nil && len(f.Keys) >= keysUntilBroken
+}
+
+// IsAvoided reports whether new keys prefer other workers now. It accepts a nil receiver.
+func (f *LoadFailures) IsAvoided() bool { return f != nil && f.AvoidedUntil != 0 }
+
+// LoadFailuresOf returns the worker's failures for a class, or nil.
+func (w *Worker) LoadFailuresOf(space string) *LoadFailures {
+	for i := range w.LoadFailures {
+		if w.LoadFailures[i].Space == space {
+			return &w.LoadFailures[i]
+		}
+	}
+	return nil
+}
+
+// WithLoadFailures returns a copy of the worker with the failures f for a class. f can be nil.
+func (w *Worker) WithLoadFailures(space string, f *LoadFailures) *Worker {
+	n := *w
+	n.LoadFailures = nil
+	for _, other := range w.LoadFailures {
+		if other.Space != space {
+			n.LoadFailures = append(n.LoadFailures, other)
+		}
+	}
+	if f != nil {
+		n.LoadFailures = append(n.LoadFailures, *f)
+	}
+	return &n
+}
+
 // classVersionKey orders workers by tenant and class, and then the highest version first.
 type classVersionKey struct {
 	tenant  TenantID
@@ -78,12 +132,19 @@ func lessClassVersion(a, b classVersionKey) bool {
 // would otherwise go to older code whenever a node fails.
 func (w *Worker) classVersionKeys() (keys []classVersionKey) {
 	for _, c := range w.Classes {
-		lacksResource := c.Resource != nil && c.Resource.Total == 0
-		if c.Version > 0 && !w.IsLostOrDraining() && !lacksResource {
+		if w.countedVersion(c) > 0 {
 			keys = append(keys, classVersionKey{w.Tenant, c.Space, c.Version, w.ID})
 		}
 	}
 	return keys
+}
+
+// countedVersion returns the version of the worker's class c, or 0 if the worker can't make other workers outdated.
+func (w *Worker) countedVersion(c WorkerClass) int32 {
+	if lacksResource := c.Resource != nil && c.Resource.Total == 0; lacksResource || w.IsLostOrDraining() {
+		return 0
+	}
+	return c.Version
 }
 
 // NewestClassVersion returns the highest version of a class among the workers that have a lease and aren't draining. If it is
@@ -98,7 +159,26 @@ func (v View) NewestClassVersion(t TenantID, space string) (int32, WorkerID) {
 	return k.version, k.worker
 }
 
-// IsOutdated reports whether a worker gets no keys of a class, because another worker has a higher version.
+// IsOutdatedFor reports whether a worker's version of a class is too old for a key. A key whose folder is on the worker's disk can't
+// go to the newer workers of other disks. So these count only if newer code has had the key, and may have changed its state or files.
+func (v View) IsOutdatedFor(w *Worker, id KeyID) bool {
+	space := id.Space()
+	if !v.IsOutdated(w, space) {
+		return false
+	}
+	own, f := w.Class(space).Version, v.ResidentFolder(id)
+	if f == nil || f.Disk != w.Disk || !f.Code.IsKnown || f.Code.Version > own {
+		return true
+	}
+	for other := range v.WorkersOfDisk(w.Tenant, w.Disk) {
+		if other.countedVersion(other.Class(space)) > own {
+			return true
+		}
+	}
+	return false
+}
+
+// IsOutdated reports whether a worker gets no new keys of a class, because another worker has a higher version.
 func (v View) IsOutdated(w *Worker, space string) bool {
 	newest, _ := v.NewestClassVersion(w.Tenant, space)
 	return w.Class(space).Version < newest

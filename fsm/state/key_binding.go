@@ -37,8 +37,8 @@ type Binding struct {
 	// LastUse is the number of the command that ended this use.
 	Since, IdleSince Instant
 	LastUse          Seq
-	// StaysUntil is the time from which another key can displace this one. It is 0 until a call has ended on the worker.
-	StaysUntil Instant
+	// ProtectedUntil is the time from which another key can displace this one. It is 0 until a call has ended on the worker.
+	ProtectedUntil Instant
 	// WakeAt is the time of the only timer that the binding has, or 0. It can be earlier than the next step is due.
 	WakeAt Instant
 	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
@@ -59,6 +59,12 @@ type Binding struct {
 	HasFailedLoad bool
 	// MakesRoomFor is the [KeyNeed.ReservedSeq] of the reservation for which the key closes, or 0.
 	MakesRoomFor Seq
+	// IsLoaded is true if a method has begun in the process Process. Until then, LateLoadSince is the time at which a call
+	// first timed out, or 0, and the key counts as in use until AwaitsCallUntil. See fsm/class_load.go.
+	IsLoaded                       bool
+	LateLoadSince, AwaitsCallUntil Instant
+	// SlowCloseAt is the time from which other keys stop waiting for the end of FreeRun, or 0 if the worker hasn't got that run yet.
+	SlowCloseAt Instant
 
 	group *bindingGroup // derived from Worker and ID
 }
@@ -84,7 +90,7 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Str(c, 17, &b.Interrupted)
 	codec.Flag(c, 18, &b.SeemsBlocked)
 	codec.Flag(c, 19, &b.IsDisplaced)
-	codec.Num(c, 20, &b.StaysUntil)
+	codec.Num(c, 20, &b.ProtectedUntil)
 	codec.Str(c, 21, &b.FolderHolder)
 	codec.Opt(c, 22, &b.Traffic)
 	codec.Num(c, 23, &b.LeavingSince)
@@ -92,6 +98,15 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Flag(c, 25, &b.IsClaimed)
 	codec.Flag(c, 26, &b.HasFailedLoad)
 	codec.Num(c, 27, &b.MakesRoomFor)
+	codec.Flag(c, 28, &b.IsLoaded)
+	codec.Num(c, 29, &b.LateLoadSince)
+	codec.Num(c, 30, &b.AwaitsCallUntil)
+	codec.Num(c, 31, &b.SlowCloseAt)
+}
+
+// IsSlowToClose reports whether a key's free run has taken so long that it may hang. It is false for a stuck key.
+func (v View) IsSlowToClose(b *Binding) bool {
+	return b.Phase == BindingFreeing && b.SlowCloseAt != 0 && v.Now() >= b.SlowCloseAt
 }
 
 // ReportedEnd returns End as users see it. A displaced key closes like an aged one, which no new run can open again. But it counts as

@@ -34,7 +34,7 @@ func (v View) slotBorrowerKeysOf(t *TaskRun) (keys [2]slotBorrowerKey, n int) {
 	}
 	if t.IsAssignable() && !isPinned && r.UsesKey() {
 		// The worker may suit only some spaces, disks and amounts.
-		keys[0].needs.labels += "/" + r.Sticky.ID.Space() + "/" + r.NeededDisk() + v.KeyNeed(r.Sticky.ID).cohort()
+		keys[0].needs.labels += "/" + r.Sticky.ID.Space() + "/" + r.diskCohort() + v.KeyNeed(r.Sticky.ID).cohort()
 	}
 	switch {
 	case keys[0].worker == "", !t.IsAssignable() && (t.Paused || !r.UsesKey()):
@@ -239,7 +239,7 @@ func (v View) cohortOf(t *TaskRun) string {
 		if r.Sticky != nil {
 			cohort += "/" + r.Sticky.Strategy.String() + "/" + r.Sticky.ID.Space()
 		}
-		if disk := r.NeededDisk(); disk != "" {
+		if disk := r.diskCohort(); disk != "" {
 			cohort += "/" + disk
 		}
 		if v.CountKeyNeeds() > 0 && r.UsesKey() {

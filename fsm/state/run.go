@@ -240,7 +240,7 @@ func (v View) OldestFinished() (*Run, bool) {
 // SetRun stores a run. The caller must not change it afterwards.
 func (s *State) SetRun(r *Run) {
 	old, had := tablesOf(s.View).runs().Set(r.ID, r)
-	if had && old.NeededDisk() != r.NeededDisk() { // its task runs change their cohort
+	if had && old.diskCohort() != r.diskCohort() { // its task runs change their cohort
 		tablesOf(s.View).runs().Set(r.ID, old)
 		s.eachQueuedTask(old, s.leaveQueue)
 		tablesOf(s.View).runs().Set(r.ID, r)

@@ -122,6 +122,8 @@ type Worker struct {
 	LeaseLosses   int32
 	LastLeaseLoss Instant
 	QuietUntil    Instant
+	// LoadFailures has an entry for each class whose latest load in the current process has failed.
+	LoadFailures []LoadFailures
 	// Past contains the latest changes of the worker's lease and mode, oldest first. They explain why task runs had to
 	// wait.
 	Past []WorkerChange
@@ -192,6 +194,7 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Flag(c, 42, &w.HasCompanion)
 	codec.Str(c, 43, &w.Disk)
 	codec.Opt(c, 44, &w.DiskSpace)
+	codec.Subs(c, 45, &w.LoadFailures)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused
@@ -344,6 +347,11 @@ func (w *Worker) nextTimer() Instant {
 	}
 	if w.HandOverAt != 0 && (at == 0 || w.HandOverAt < at) {
 		at = w.HandOverAt
+	}
+	for i := range w.LoadFailures {
+		if until := w.LoadFailures[i].AvoidedUntil; until != 0 && (at == 0 || until < at) {
+			at = until
+		}
 	}
 	return at
 }

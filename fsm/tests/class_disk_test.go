@@ -23,8 +23,6 @@ func TestKeyReturnsToItsDisk(t *testing.T) {
 				{"after a pause of its worker", "pause one" + callOfFolder + "? why r.a => WAITING_FOR_DISK/...BUSY...\nsleep 39s\nresume one" + isHome},
 				{"at a new worker", "lose one" + callOfFolder + "sleep 39s" + diskWorker("three", "a", folder) + "? gets r.a => three ..."},
 				{"at its second worker", diskWorker("three", "a", folder) + "pause one" + callOfFolder + "? gets r.a => three ..."},
-				{"after a deploy", strings.Replace(diskWorker("three", "b", folder), "=0,", "=2,", 1) + callOfFolder + "? r.a => QUEUED attempt=0" +
-					strings.Replace(diskWorker("four", "a", folder), "=0,", "=2,", 1) + "? gets r.a => four ..."},
 				{"although a key must be evicted", "lose one" + strings.Replace(diskWorker("three", "a", folder), "state=memory", "state=memory,max=1", 1) + `
 					pause two
 					trigger other c.a sticky=c/2

@@ -19,6 +19,7 @@ import (
 //
 //	claim RUN.TASK AMOUNT [FENCE]   by the worker of the task run, by default with its fence
 //	fail-load RUN.TASK | fail-method RUN.TASK   fail with the times of a load, and without or with those of the method
+//	refuse-load RUN.TASK   like fail-load, with an error that allows no retry
 //	reserve RUN.TASK WORKER [SPACE/KEY ...]
 //	? holds WORKER | ? need SPACE/KEY
 func (p *scenarioPlayer) playResource(verb string, args []string) bool {
@@ -35,11 +36,12 @@ func (p *scenarioPlayer) playResource(verb string, args []string) bool {
 			c.Fence = int64(atoi(p.t, args[2]))
 		}
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_ClaimResource{ClaimResource: c}})
-	case "fail-load", "fail-method":
+	case "fail-load", "fail-method", "refuse-load":
 		report := reportCommand("failed", string(p.task(args[0]).ID), -1, "boom")
 		if report.GetReportFailed().Times = (&limpetv1.CallTimes{LoadUs: 5}); verb == "fail-method" {
 			report.GetReportFailed().Times.MethodUs = 1
 		}
+		report.GetReportFailed().NoRetry = verb == "refuse-load"
 		p.apply(report)
 	case "reserve":
 		var victims []*state.Binding

@@ -232,7 +232,8 @@ func forgottenAssignments(v state.View) (problems []string) {
 				if r.UsesKey() {
 					need := v.KeyNeed(r.Sticky.ID)
 					mayAvoid := need != nil && slices.Contains(need.FailedOn, w.ID) && fsm.WaitForRoom(v, t) < fsm.RoomPatience
-					allowed = (allowed || !pinned && !mayAvoid && r.SuitsDisk(w) && v.HasRoomFor(w, r.Sticky.ID) && !v.IsOutdated(w, r.Sticky.ID.Space())) && fsm.CanRunAll(v, w, t)
+					mayAvoid = mayAvoid || w.LoadFailuresOf(r.Sticky.ID.Space()).IsAvoided() || (v.IsDiskFull(w) && v.ResidentFolder(r.Sticky.ID) == nil)
+					allowed = (allowed || !pinned && !mayAvoid && r.SuitsDisk(w) && v.HasRoomFor(w, r.Sticky.ID) && !v.IsOutdatedFor(w, r.Sticky.ID)) && fsm.CanRunAll(v, w, t)
 				}
 				if allowed && w.Tenant == t.Tenant && fsm.RejectReason(v, w, t) == "" {
 					problems = append(problems, fmt.Sprintf("task %s of run %s waits, although worker %s can start it", v.Task(t).Name, r.ID, w.ID))

@@ -24,7 +24,8 @@ func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []stri
 			return deferralFacts(v.View, r.Sticky.ID, v.IsCall(t))
 		}
 		switch space := r.Sticky.ID.Space(); why.Code { //nolint:exhaustive // the other codes follow
-		case cause.WorkersAtMax, cause.WorkersKeepKeys, cause.ResourceFull, cause.RoomReserved, cause.RoomHeldByCaller, cause.KeyTooLarge, cause.NoWorkerHasResource:
+		case cause.WorkersAtMax, cause.WorkersKeepKeys, cause.ResourceFull, cause.RoomReserved, cause.RoomHeldByCaller, cause.KeyTooLarge, cause.NoWorkerHasResource,
+			cause.WorkerAvoided:
 			return fullWorkerFacts(v, t, r.Sticky.ID)
 		case cause.WorkersOutdated:
 			return versionFacts(v, space)

@@ -89,6 +89,8 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) 
 		leaves = append([]string{"now, because its load has failed"}, deferralFacts(v, b.ID, true)...)
 	case b.IsDisplaced:
 		leaves = append([]string{"now, because another key has waited for room for " + say.Duration(fsm.RoomPatience)}, deferralFacts(v, b.ID, true)...)
+	case b.End == 0 && b.AwaitsCallUntil != 0 && !v.KeyHasRuns(b.ID):
+		leaves = []string{"not in the next " + roundedText(b.AwaitsCallUntil.Sub(v.Now())) + ", because its call has timed out, and it may still be loading"}
 	case b.End != 0:
 		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, deferralFacts(v, b.ID, kind != noClass)...)
 	case w.Lease.State == state.LeaseLost || w.Drained:
@@ -359,7 +361,7 @@ func fullWorkerFacts(v *tenantWorkers, t *state.TaskRun, id state.KeyID) []strin
 			if w.Lease.State != state.LeaseLive || !fsm.CanRunTask(v.View, w, v.Task(t)) {
 				continue
 			}
-			if v.IsOutdated(w, space) {
+			if v.IsOutdatedFor(w, id) {
 				if !yield(fmt.Sprintf("%s gets no keys, because its version %d of the class isn't the newest", w.Name, w.Class(space).Version)) {
 					return
 				}

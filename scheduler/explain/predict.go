@@ -107,7 +107,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 			continue
 		}
 		out.canRunLater = true
-		if r.UsesKey() && (!fitsNow || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
+		if r.UsesKey() && (!fitsNow || staysOutdated(v, x.worker, w, r.Sticky.ID)) {
 			continue
 		}
 		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.isPreferredTo(&best)) {
@@ -406,9 +406,10 @@ func predictFreeRuns(v state.View, w *state.Worker, space string) (saved bool, w
 	return true, fmt.Sprintf("a run of %q saves the state of each key before the key moves", free)
 }
 
-// staysOutdated reports whether the worker w would still be outdated for a class after a drain of the worker drained.
-func staysOutdated(v state.View, w, drained *state.Worker, space string) bool {
-	if !v.IsOutdated(w, space) {
+// staysOutdated reports whether the worker w would still be outdated for a key after a drain of the worker drained.
+func staysOutdated(v state.View, w, drained *state.Worker, id state.KeyID) bool {
+	space := id.Space()
+	if !v.IsOutdatedFor(w, id) {
 		return false
 	}
 	for other := range v.WorkersOfClass(w.Tenant, space) {

@@ -41,7 +41,7 @@ func (s *Service) workerInfo(v state.View, w *state.Worker, labels *labelChecker
 	}
 	out.Running, out.Pins = int64(v.CountHeld(w.ID)), int64(v.CountPinned(w.ID))
 	out.Keys, out.KeySpaces = int64(countKeysOn(v, w.ID)), keySpacesOn(v, w, "", maxKeySpacesOfWorker)
-	out.Warnings = labels.warnings(v, w)
+	out.Warnings = append(loadWarnings(w), labels.warnings(v, w)...)
 	return out
 }
 

@@ -242,6 +242,25 @@ func TestAKeyShowsWhereItsLoadHasFailed(t *testing.T) {
 	})
 }
 
+func TestAWorkerShowsThatItsLoadsFail(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addWorker("a", 0, 10, &limpetv1.WorkerClass{})
+		for i, key := range []string{"1", "2", "3"} {
+			c.say(key)
+			synctest.Wait()
+			c.end(w, "1,0,0", "read-only file system")
+			res, err := c.admin.ListWorkers(c.ctx, &limpetv1.ListWorkersRequest{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := res.GetWorkers()[0].GetWarnings(); (len(got) == 1) != (i == 2) {
+				t.Errorf("got the warnings %q after %d failed keys, want one from the third key on", got, i+1)
+			}
+		}
+	})
+}
+
 func (c *servedClass) wantExplanation(id, code string, want ...string) {
 	c.t.Helper()
 	e, err := c.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: id})

@@ -160,7 +160,8 @@ func waitDetail(why cause.Reason) string {
 	case strings.HasPrefix(name, "PIN_"), name == cause.HardDiskGone.Name():
 		return arg(1)
 	case why.Code == cause.KeyClosing, why.Code == cause.KeyStuck, why.Code == cause.KeyWorkerAway, why.Code == cause.KeyLineFull, why.Code == cause.KeyOnDisk,
-		name == cause.WorkersAtMax.Name(), why.Code == cause.WorkersOutdated, why.Code == cause.KeyTooLarge, why.Code == cause.NoWorkerHasResource:
+		name == cause.WorkersAtMax.Name(), why.Code == cause.WorkersOutdated, why.Code == cause.KeyTooLarge, why.Code == cause.NoWorkerHasResource,
+		why.Code == cause.WorkerAvoided:
 		return arg(0)
 	case why.Code == cause.LimitFull, name == cause.RateLimited.Name(), why.Code == cause.NoWorkerRegistered:
 		return arg(0)

@@ -290,6 +290,17 @@ func (c *labelChecker) warnings(v state.View, w *state.Worker) (out []string) {
 	return out
 }
 
+// loadWarnings names the classes whose loads keep failing on a worker.
+func loadWarnings(w *state.Worker) (out []string) {
+	for _, f := range w.LoadFailures {
+		if f.IsBroken() && w.Lease.State != state.LeaseLost {
+			out = append(out, fmt.Sprintf("the loads of at least %d keys of the class %q have failed or timed out in a row, "+
+				"so new keys avoid this worker until a load completes there; see its log", len(f.Keys), f.Space))
+		}
+	}
+	return out
+}
+
 func (c *labelChecker) spacesOfWorkflows(v state.View, tenant state.TenantID) []string {
 	if c.spaces != nil {
 		return c.spaces
