@@ -11,7 +11,8 @@ import (
 // Turns checks invariant I47: a key that fits on a worker doesn't starve. A key waits while it has an unfinished call and no
 // instance. Its load must begin within the cluster's patience, one turn, and a further turn for each key that was already waiting.
 // The event TurnsLimited has these times; without it, calls may be too long for any limit. A fault or a change of a worker
-// restarts all waits. Workers with a class that never evicts don't count.
+// restarts all waits. Workers with a class that never evicts don't count. A key whose calls are repeated must also get beyond its
+// load; see checkRepeatedCalls.
 func Turns(h history.History) []Violation {
 	c := turnChecker{
 		violationList: violationList{invariant: "I47"}, totals: map[string]int64{}, leases: map[string]history.Event{},
@@ -23,7 +24,30 @@ func Turns(h history.History) []Violation {
 		}
 		c.record(e)
 	}
+	checkRepeatedCalls(&c.violationList, h)
 	return c.list
+}
+
+// checkRepeatedCalls checks the limits of the events CallsRepeated.
+func checkRepeatedCalls(f *violationList, h history.History) {
+	for i, repeated := range h {
+		if repeated.Kind != history.CallsRepeated {
+			continue
+		}
+		servedAt, isCall := repeated.At, map[string]bool{}
+		for _, e := range h[i:] {
+			if min(e.At, repeated.Due)-servedAt > repeated.Limit {
+				f.add(e, "key %s fits on a worker, but none of its calls has completed for more than %v", repeated.Key, repeated.Limit)
+				break
+			}
+			switch {
+			case e.Kind == history.RunCreated:
+				isCall[e.Run] = e.Key == repeated.Key && e.Mode != ""
+			case e.Kind == history.RunFinal && e.Status == history.Completed && isCall[e.Run]:
+				servedAt = e.At
+			}
+		}
+	}
 }
 
 type roomWait struct {

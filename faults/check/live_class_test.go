@@ -77,7 +77,16 @@ func plantedOptionHistories() []plantedHistory {
 		closes     = func(why string) ev { return ev{Kind: history.KeyClosing, Key: "k", Worker: "a", Cause: why} }
 		outdated   = ev{Kind: history.KeyUnbound, Key: "k", Worker: "a", Mode: history.OutdatedProcess}
 	)
+	on := func(disk string, e ev) ev {
+		e.Folder = &history.Folder{Disk: disk}
+		return e
+	}
+	newerCall := []ev{{Kind: history.RunCreated, Run: "r", Key: "k", Mode: history.Method}, {Kind: history.Ended, Run: "r", Worker: "b", Status: history.Completed}}
 	return []plantedHistory{
+		{"the newer worker has another disk", "I39", "", inEntries(on("x", old), on("y", newer), live, on("x", onA))},
+		{"the newer worker has the same disk", "I39", "with version 1", inEntries(on("x", old), on("x", newer), live, on("x", onA))},
+		{"newer code has had the folder", "I39", "with version 1", inEntries(on("x", old), on("y", newer), live, newerCall[0], newerCall[1], on("x", onA))},
+
 		{"a key leaves an outdated process", "I30", "", inEntries(onA, call, outdated)},
 		{"a key leaves an outdated process", "I33", "", inEntries(onA, call, outdated)},
 

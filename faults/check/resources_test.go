@@ -54,7 +54,16 @@ func plantedTurnHistories() []plantedHistory {
 		return slices.Concat(begin, earlier, one(ev{Kind: history.LoadBegan, Key: "k", Incarnation: "p", At: at}))
 	}
 	first := []ev{call("l", 1), call("k", 10), {Kind: history.LoadBegan, Key: "l", Incarnation: "p", At: s}}
+	servedAt := func(at time.Duration) history.History {
+		return history.History{
+			{Kind: history.CallsRepeated, Key: "k", Limit: 10 * s, Due: 15 * s}, {Kind: history.RunCreated, Run: "r", Key: "k", Mode: history.Method},
+			{Kind: history.RunFinal, Run: "r", Status: history.Completed, At: at}, {Kind: history.FaultsEnded, At: time.Hour},
+		}
+	}
 	return []plantedHistory{
+		{"a repeated call completes", "I47", "", servedAt(10 * s)},
+		{"a repeated call completes too late", "I47", "none of its calls", servedAt(11 * s)},
+		{"no further repeated call completes", "I47", "none of its calls", servedAt(4 * s)},
 		{"a key waits for one turn", "I47", "", loadAt(15*s, false, call("k", 10))},
 		{"a key starves", "I47", "more than 15s behind 0", loadAt(16*s, false, call("k", 10))},
 		{"a key waits behind another", "I47", "", loadAt(25*s, false, first...)},
@@ -113,6 +122,16 @@ func plantedAttemptHistories() []plantedHistory {
 		failed, stays    = ended(history.FailedLoad, "QUEUED"), ended(history.FailedLoad, "QUEUED")
 	)
 	stays.Detail = history.StaysAfterFailedLoad
+	triesAfter := func(pause time.Duration, keys ...string) history.History {
+		h := one(ev{Kind: history.ResourceDeclared, Worker: "a", Detail: history.LoadsFail, Class: &history.ClassOptions{}})
+		for _, key := range keys {
+			h = append(h, ev{Kind: history.Assigned, TaskRun: "r", Key: key, Worker: "a", KeyState: history.Cold}, stays)
+		}
+		try := ev{Kind: history.KeyPlaced, Key: "m/new", Worker: "a", Candidates: []string{"b"}}
+		h = append(h, try, try)
+		h[len(h)-1].At = pause
+		return h
+	}
 	return []plantedHistory{
 		{"a refused call has all its attempts", "I49", "", inEntries(created, refused, retried, ended("", history.Failed))},
 		{"a refusal uses a retry", "I49", "after 1 of 2 attempts", inEntries(created, refused, ended("", history.Failed))},
@@ -125,6 +144,9 @@ func plantedAttemptHistories() []plantedHistory {
 		{"a key stays after a failed load", "I50", "has stayed", inEntries(first, failed, first)},
 		{"an identity binds the key", "I50", "", inEntries(first, stays, first)},
 		{"a key returns without need", "I50", "worker b had room", inEntries(first, failed, placed("b"))},
+		{"a broken worker gets two keys at once", "I50", "the broken worker a", triesAfter(time.Second, "m/1", "m/2", "m/3")},
+		{"a broken worker gets a key after a pause", "I50", "", triesAfter(30*time.Second, "m/1", "m/2", "m/3")},
+		{"only two keys have failed", "I50", "", triesAfter(time.Second, "m/1", "m/2", "m/2")},
 		{"no other worker has room", "I50", "", inEntries(first, failed, placed(), assigned("r", 2))},
 		{"a call has completed since", "I50", "", inEntries(first, failed, ended("", history.Completed), placed("b"))},
 	}

@@ -9,7 +9,8 @@ import (
 // and come from the simulated programs, never from the replicated state.
 const (
 	// ResourceDeclared records that the process Incarnation of Worker has the total Amount, and room for Slots keys of each
-	// class, or 0 for no limit. Class.NeverEvicts is true if any of its classes never evicts.
+	// class, or 0 for no limit. Class.NeverEvicts is true if any of its classes never evicts. Detail is a defect such as LoadsFail,
+	// which lasts until FaultsEnded, or empty.
 	ResourceDeclared Kind = "worker.resource-declared"
 	// ClaimGranted records that the process Incarnation may load Key with Fence and Amount.
 	ClaimGranted Kind = "worker.claim-granted"
@@ -19,6 +20,7 @@ const (
 	InstanceClosed Kind = "worker.instance-closed"
 
 	// KeyPlaced records that Key has got the new binding on Worker. Candidates contains the other workers that had room and a slot.
+	// Folder is set if the key has one.
 	KeyPlaced Kind = "state.key-placed"
 	// RoomReserved records that Key has reserved Amount on Worker. Room describes the worker after the command, without Key.
 	// Candidates contains the workers that had room and a slot for Key without an eviction.
@@ -30,6 +32,16 @@ const (
 	// TurnsLimited records that all calls and loads are short, so that no turn of a key on a worker lasts longer than Limit.
 	// Busy keys keep their room until another key has waited for Due.
 	TurnsLimited Kind = "lab.turns-limited"
+	// CallsRepeated records that a client calls Key again whenever its call has ended, until the time Due. One of these calls
+	// must complete in each period of the length Limit.
+	CallsRepeated Kind = "lab.calls-repeated"
+)
+
+// Defects of a worker.
+const (
+	LoadsFail  = "loads fail"
+	LoadsHang  = "loads hang"
+	ClosesHang = "closes hang"
 )
 
 // Values of Mode in the events Ended and KeyUnbound.
@@ -58,7 +70,7 @@ type Holder struct {
 	Key    string `json:"key"`
 	Amount int64  `json:"amount"`
 	// IsLeaving is true for all closing keys, and IsVictim only if the event's command has closed the key. IsFinishing
-	// is true if a closing key still waits for a call, which can take any time.
+	// is true if a closing key still waits for a call or a slow close, which can take any time.
 	IsLeaving   bool `json:"is_leaving,omitempty"`
 	IsVictim    bool `json:"is_victim,omitempty"`
 	IsFinishing bool `json:"is_finishing,omitempty"`

@@ -79,7 +79,9 @@ func (d *entryDiff) recordBindings() {
 			if d.observer.resources != nil { // only a claimed key needs room, which the checker of I46 counts
 				o.max = 0
 			}
-			d.bindings = append(d.bindings, history.Event{Kind: history.KeyBound, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence, Slots: o.max, Task: o.free})
+			d.bindings = append(d.bindings, history.Event{
+				Kind: history.KeyBound, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence, Slots: o.max, Task: o.free, Folder: d.folderOf(b.ID),
+			})
 			d.recordBindingChange(&state.Binding{Fence: b.Fence}, b)
 		}
 		d.previous.bindings[b.ID] = b
@@ -207,7 +209,7 @@ func (d *entryDiff) recordNewRun(r *state.Run) {
 // withKey adds the sticky key of a task run to the event of its assignment.
 func (d *entryDiff) withKey(e history.Event, t *state.TaskRun) history.Event {
 	if r := d.view.MustRun(t.Run); r.Sticky != nil {
-		e.Key, e.KeyState, e.Fence = r.Sticky.ID.Name(), t.KeyState.String(), t.Fence
+		e.Key, e.KeyState, e.Fence, e.Folder = r.Sticky.ID.Name(), t.KeyState.String(), t.Fence, d.folderOf(r.Sticky.ID)
 		if !r.UsesKey() {
 			e.KeyState = history.Freeing
 		}
@@ -300,7 +302,13 @@ func workerForNewKey(v state.View, t *state.TaskRun, diskWait time.Duration) sta
 	}
 	var evicting state.WorkerID
 	for w := range v.Workers() {
-		if w.Tenant != t.Tenant || w.Lease.State != state.LeaseLive || w.Mode != state.ModeActive || w.Drained || !fsm.CanRunAll(v, w, t) || isOutdated(v, w) {
+		if w.Tenant != t.Tenant || w.Lease.State != state.LeaseLive || w.Mode != state.ModeActive || w.Drained || !fsm.CanRunAll(v, w, t) {
+			continue
+		}
+		if id := v.MustRun(t.Run).Sticky.ID; isOutdatedFor(v, w, id) {
+			continue
+		} else if isAvoided(v, w, id) {
+			mayWait = true // the key may have this worker as its only choice, and then evicts no key elsewhere
 			continue
 		}
 		if wait, canGet := requiredDiskWait(v, v.MustRun(t.Run), w); !canGet || wait > diskWait {

@@ -65,7 +65,7 @@ func (d *entryDiff) idleWorkerOfDisk(id state.KeyID, disk string) state.WorkerID
 	isIdle := func(v state.View, worker state.WorkerID) bool {
 		w, ok := v.Worker(worker)
 		lacksSlots := func(t *state.TaskRun) bool { return !w.Fits(d.view.Task(t).Slots) }
-		return ok && w.Disk == disk && w.IsServing() && !isOutdated(v, w) && d.observer.hasRoomFor(v, w, id) && !slices.ContainsFunc(calls, lacksSlots)
+		return ok && w.Disk == disk && w.IsServing() && !isOutdatedFor(v, w, id) && d.observer.hasRoomFor(v, w, id) && !slices.ContainsFunc(calls, lacksSlots)
 	}
 	for w := range d.view.WorkersOfDisk(tenant, disk) {
 		if len(calls) > 0 && isIdle(d.before, w.ID) && isIdle(d.view, w.ID) {

@@ -125,8 +125,8 @@ func (w *world) proposeForgetDisk(host string, c *limpetv1.ForgetDisk) {
 // these keys would fail for ever.
 func (w *world) forgetUnreachableFolders() {
 	v := w.observer.latest().view
-	acceptsKeys := func(k *state.Worker) bool { return k.IsServing() && !isOutdated(v, k) }
 	for id := range v.KeysWithRuns(tenant, "") {
+		acceptsKeys := func(k *state.Worker) bool { return k.IsServing() && !isOutdatedFor(v, k, id) }
 		if f := v.ResidentFolder(id); f != nil && f.IsHard && !slices.ContainsFunc(slices.Collect(v.WorkersOfDisk(tenant, f.Disk)), acceptsKeys) {
 			w.forgetFolder("c1", id)
 		}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -38,10 +39,31 @@ func isOutdated(v state.View, w *state.Worker) bool {
 	})
 }
 
+// isOutdatedFor is like isOutdated, for one key. If the key's folder is on the disk of w, and has had no newer code, only the workers of
+// this disk count.
+func isOutdatedFor(v state.View, w *state.Worker, id state.KeyID) bool {
+	own, _ := classOf(w)
+	if f := v.ResidentFolder(id); f == nil || f.Disk != w.Disk || !f.Code.IsKnown || f.Code.Version > own.Version {
+		return isOutdated(v, w)
+	}
+	return slices.ContainsFunc(slices.Collect(v.WorkersOfDisk(w.Tenant, w.Disk)), func(other *state.Worker) bool {
+		c, _ := classOf(other)
+		return c.Version > own.Version && !other.IsLostOrDraining()
+	})
+}
+
+// folderOf returns the disk of a key's folder before or after the log entry, or nil.
+func (d *entryDiff) folderOf(id state.KeyID) *history.Folder {
+	if f := cmp.Or(d.before.ResidentFolder(id), d.view.ResidentFolder(id)); f != nil {
+		return &history.Folder{Disk: f.Disk}
+	}
+	return nil
+}
+
 // recordClass records the options of a new process. The parameter old is nil for a new worker.
 func (d *entryDiff) recordClass(old, w *state.Worker) {
 	if c, ok := classOf(w); ok && (old == nil || old.Process != w.Process) {
-		d.losses = append(d.losses, history.Event{Kind: history.ClassDeclared, Worker: string(w.ID), Class: &c})
+		d.losses = append(d.losses, history.Event{Kind: history.ClassDeclared, Worker: string(w.ID), Class: &c, Folder: &history.Folder{Disk: w.Disk}})
 	}
 }
 
@@ -51,7 +73,7 @@ func (d *entryDiff) hasOutdatedProcess(b *state.Binding) bool {
 	w, ok := d.view.Worker(b.Worker)
 	return ok && w.Process != b.Process && slices.ContainsFunc([]state.View{d.before, d.view}, func(v state.View) bool {
 		f := v.ResidentFolder(b.ID)
-		return isOutdated(v, w) || (f != nil && f.Disk != w.Disk)
+		return isOutdatedFor(v, w, b.ID) || (f != nil && f.Disk != w.Disk)
 	})
 }
 

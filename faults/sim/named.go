@@ -6,6 +6,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
@@ -258,7 +259,16 @@ func rareCasePlans() []Named {
 	for i, worker := range slices.Repeat([]string{"w2", "w3"}, 4) {
 		idleKeysInDeploys = append(idleKeysInDeploys, Step{At: 6*s + time.Duration(i)*1500*ms, For: 100 * ms, Operation: WorkerCrash, Targets: []string{worker}})
 	}
+	// The workers w1 and w2 share a disk, and w2 and w3 get random versions.
+	foldersInDeploys := []Step{
+		{At: s, For: 28 * s, Operation: UseLiveClass, Amount: time.Second},
+		{At: s, For: 28 * s, Operation: UseFolders, Targets: []string{history.Hard}},
+	}
+	for i, worker := range []string{"w3", "w2", "w3", "w2", "w2"} {
+		foldersInDeploys = append(foldersInDeploys, Step{At: 4*s + time.Duration(i)*5*s, For: 100 * ms, Operation: WorkerHandOver, Targets: []string{worker}})
+	}
 	return []Named{
+		{"folders-during-deploys", foldersInDeploys},
 		{"soft-runs-while-workers-restart", softRunsInRestart},
 		{"idle-keys-during-deploys", idleKeysInDeploys},
 		{"dead-worker-under-short-leaderships", shortLeaderships},

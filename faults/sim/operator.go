@@ -62,6 +62,8 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		ProbeFullDisk:   func(s Step) { w.probeFullDisk(host, s.For) },
 		UseResources:    func(s Step) { w.useResources(host, s.For) },
 		ProbeResources:  func(Step) { w.probeResources(host) },
+		CallNewKeys:     func(s Step) { w.callNewKeys(host, s.For) },
+		RepeatCalls:     func(s Step) { w.repeatCalls(host, s.Targets, s.For) },
 		KeepBusy:        func(s Step) { w.keepBusy(host, s.Targets, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },

@@ -210,7 +210,7 @@ func drainingWorkerFor(v state.View, t *state.TaskRun) state.WorkerID {
 	w := v.MustWorker(parent.Worker)
 	most := keyOptionsOf(v, w.ID).max
 	hasRoom := !r.UsesKey() || most == 0 || v.CountKeysOn(w.ID, keySpace) < most
-	if r.UsesKey() && (isOutdated(v, w) || !r.SuitsDisk(w)) {
+	if r.UsesKey() && (isOutdatedFor(v, w, r.Sticky.ID) || !r.SuitsDisk(w)) {
 		return ""
 	}
 	if w.Mode != state.ModeDraining || w.Lease.State != state.LeaseLive || !hasRoom || !w.Fits(v.Task(t).Slots) || !fsm.CanRunAll(v, w, t) {

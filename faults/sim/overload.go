@@ -187,7 +187,7 @@ func (d *entryDiff) wasPassed(t, call *state.TaskRun) bool {
 		if _, isPinned := v.Pin(t.Run); isPinned || !exists || !waiting.IsAssignable() || !isKnown || !w.IsServing() || w.Steps.Closed || !fsm.CanRunAll(v, w, waiting) {
 			return false
 		}
-		if r.UsesKey() && (isOutdated(v, w) || !d.observer.hasRoomFor(v, w, r.Sticky.ID) || !v.MustRun(t.Run).SuitsDisk(w)) {
+		if r.UsesKey() && (isOutdatedFor(v, w, r.Sticky.ID) || !d.observer.hasRoomFor(v, w, r.Sticky.ID) || !v.MustRun(t.Run).SuitsDisk(w)) {
 			return false
 		}
 	}

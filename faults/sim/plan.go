@@ -153,6 +153,8 @@ const (
 	ProbeFullDisk   Operation = "probe-full-disk"   // like ProbeLostDisk, for keys whose disk has no room
 	UseResources    Operation = "use-resources"     // call keys of many sizes for the time For; the workers need a Resource
 	ProbeResources  Operation = "probe-resources"   // register both classes with a resource; all tasks are short, so waits have a limit
+	CallNewKeys     Operation = "call-new-keys"     // call a new key about every second for the time For; needs ProbeResources
+	RepeatCalls     Operation = "repeat-calls"      // call the keys in Targets again whenever their call has ended, for the time For; needs ProbeResources
 	KeepBusy        Operation = "keep-busy"         // the keys in Targets, such as model/a@2, have calls for the time For; needs ProbeResources
 	Restore         Operation = "restore"           // create a backup, and restore it after the time For; only folders and lists are checked afterwards
 	Backup          Operation = "backup"            // create a backup and read it

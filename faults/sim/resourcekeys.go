@@ -117,7 +117,9 @@ func (d *entryDiff) recordPlacement(before, after state.View, id state.TaskRunID
 	}
 	_, wasBound := before.Binding(r.Sticky.ID)
 	if b, isBound := after.Binding(r.Sticky.ID); isBound && !wasBound {
-		d.bindings = append(d.bindings, history.Event{Kind: history.KeyPlaced, Key: b.ID.Name(), Worker: string(b.Worker), Candidates: d.observer.workersWithRoom(before, t)})
+		d.bindings = append(d.bindings, history.Event{
+			Kind: history.KeyPlaced, Key: b.ID.Name(), Worker: string(b.Worker), Candidates: d.observer.workersWithRoom(before, t), Folder: d.folderOf(b.ID),
+		})
 	}
 }
 
@@ -178,7 +180,8 @@ func (t *observer) roomOf(v state.View, w *state.Worker, own state.KeyID) *histo
 	for b := range v.Bindings(tenant, "") {
 		if b.Worker == w.ID && b.Amount != 0 && b.ID != own {
 			room.Holders = append(room.Holders, history.Holder{
-				Key: b.ID.Name(), Amount: amountOf(b.ID.Name()), IsLeaving: b.End != 0, IsFinishing: b.End != 0 && !fsm.IsBetweenCalls(v, b.ID),
+				Key: b.ID.Name(), Amount: amountOf(b.ID.Name()), IsLeaving: b.End != 0,
+				IsFinishing: b.End != 0 && (!fsm.IsBetweenCalls(v, b.ID) || (b.SlowCloseAt != 0 && b.SlowCloseAt <= v.Now())),
 				NeverEvicts: class.NeverEvicts || (plan.KeepsModels && b.ID.Space() == modelSpace),
 			})
 		}
@@ -191,9 +194,18 @@ func (t *observer) roomOf(v state.View, w *state.Worker, own state.KeyID) *histo
 	return room
 }
 
+// isAvoided reports whether a key may wait rather than go to a worker whose loads fail, or whose disk has no room for a new folder.
+func isAvoided(v state.View, w *state.Worker, id state.KeyID) bool {
+	f := v.ResidentFolder(id)
+	return w.LoadFailuresOf(id.Space()).IsAvoided() || (v.IsDiskFull(w) && (f == nil || f.Disk != w.Disk))
+}
+
 // hasRoomFor reports whether a key fits on a worker, beside all its keys and all other reservations. It is false if a load of the
-// key has failed there.
+// key has failed there, or if the worker is avoided.
 func (t *observer) hasRoomFor(v state.View, w *state.Worker, id state.KeyID) bool {
+	if isAvoided(v, w, id) {
+		return false
+	}
 	if t.resources == nil {
 		return v.HasRoomFor(w, id)
 	}
@@ -205,7 +217,7 @@ func (t *observer) hasRoomFor(v state.View, w *state.Worker, id state.KeyID) boo
 // suitsKey reports whether a worker could get the unbound key of a task run at once, if it had room.
 func suitsKey(v state.View, w *state.Worker, t *state.TaskRun) bool {
 	wait, canGet := requiredDiskWait(v, v.MustRun(t.Run), w)
-	return w.Tenant == t.Tenant && w.IsServing() && !isOutdated(v, w) && fsm.CanRunAll(v, w, t) && canGet && wait == 0
+	return w.Tenant == t.Tenant && w.IsServing() && !isOutdatedFor(v, w, v.MustRun(t.Run).Sticky.ID) && fsm.CanRunAll(v, w, t) && canGet && wait == 0
 }
 
 // workersWithRoom returns the workers that have room and a slot for a task run whose key has no worker.
@@ -241,7 +253,7 @@ func (t *observer) workerForSizedKey(v state.View, call *state.TaskRun) state.Wo
 		room := t.roomOf(v, w, id)
 		isChanging := slices.ContainsFunc(room.Holders, func(x history.Holder) bool { return x.IsLeaving || x.IsReserved })
 		switch {
-		case isChanging || t.hasRoomFor(v, w, id):
+		case isChanging || isAvoided(v, w, id) || t.hasRoomFor(v, w, id):
 			return ""
 		case w.Fits(v.Task(call).Slots) && room.Fits(id.Name(), amountOf(id.Name()), stays):
 			evicting = w.ID

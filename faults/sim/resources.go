@@ -26,10 +26,16 @@ const (
 	// largestChatKey is the highest amount in units of a key whose name doesn't state one.
 	largestChatKey = 4
 	// longestTurn is how long a key can hold room for which another key is overdue, if all calls are short. It includes the key's
-	// shortest stay, a slow load, and the retries of its first call, its last call and its free run.
+	// shortest protection, a slow load, and the retries of its first call, its last call and its free run.
 	longestTurn = roomPatience + 10*time.Second
 	// probeTimeout is the schedule timeout in a scenario with ProbeResources. No call may time out before it has starved.
 	probeTimeout = 2 * time.Minute
+	// slowLoad is the time for the load of a key whose name begins with "slow". It outlasts all attempts of a call.
+	slowLoad = 3*executeTimeout + 2*time.Second
+	// slowClose makes the cluster give up waiting for a close, but ends before the free run's last attempt.
+	slowClose = roomPatience + 3*time.Second
+	// longestServiceGap is how long one of two keys with slow loads can go without a completed call: a load of each, and some retries.
+	longestServiceGap = 2*slowLoad + 30*time.Second
 	// firstSeedWithResources is higher than all seeds of random scenarios in testdata/bug-seeds.txt, whose scripts must not change.
 	firstSeedWithResources = 60
 )
@@ -41,6 +47,8 @@ type ResourcePlan struct {
 	KeepsModels bool
 	// If FailsLoads is set, all loads of the keys whose name begins with "fragile" fail on this worker.
 	FailsLoads bool
+	// Defect is empty, or a defect such as [history.LoadsFail]. It concerns all keys, and ends with the scenario's faults.
+	Defect string
 }
 
 // amountOf returns the amount of a key in thousandths. A key such as "a@2.5" states it in units.
@@ -80,6 +88,9 @@ const (
 	unequalWorkers = "unequal-workers"
 	limitedKeys    = "max-keys"
 	brokenWorker   = "broken-worker"
+	failingLoads   = "failing-loads"
+	hangingLoads   = "hanging-loads"
+	hangingCloses  = "hanging-closes"
 )
 
 func resourceWorkers(group string) []WorkerPlan {
@@ -87,7 +98,11 @@ func resourceWorkers(group string) []WorkerPlan {
 		return WorkerPlan{Slots: slots, Zone: "a", Size: 1, Keys: o.String(), Resource: &r}
 	}
 	var unlimited keyOptions
+	withDefect := func(defect string, total int64) []WorkerPlan {
+		return []WorkerPlan{worker(8, unlimited, ResourcePlan{Total: total, Defect: defect}), worker(3, unlimited, ResourcePlan{Total: total})}
+	}
 	return map[string][]WorkerPlan{
+		failingLoads: withDefect(history.LoadsFail, 100), hangingLoads: withDefect(history.LoadsHang, 100), hangingCloses: withDefect(history.ClosesHang, 4),
 		oneWorker: {worker(4, unlimited, ResourcePlan{Total: 10})},
 		oneSlot:   {worker(1, unlimited, ResourcePlan{Total: 10}), worker(1, unlimited, ResourcePlan{Total: 5})},
 		unequalWorkers: {
@@ -117,6 +132,12 @@ func resourcePlans() []Named {
 		{"resources-with-one-slot", []Step{probe(oneSlot), calls, busy(s, 20*s, "chat/a@3")}},
 		{"resources-with-max-keys", []Step{probe(limitedKeys), calls}},
 		{"loads-fail-on-one-worker", []Step{probe(brokenWorker), calls, busy(s, 3*s, "model/fragile@1", "chat/fragile@2")}},
+		{"all-loads-fail-on-one-worker", []Step{probe(failingLoads), {At: s, For: 45 * s, Operation: CallNewKeys}}},
+		{"all-loads-hang-on-one-worker", []Step{probe(hangingLoads), {At: s, For: 45 * s, Operation: CallNewKeys}}},
+		{"closes-hang-on-one-worker", []Step{
+			probe(hangingCloses), busy(s, s, "model/a@4"), busy(5*s, s, "model/b@4"), busy(9*s, s, "model/c@4"), busy(45*s, s, "model/d@4"), busy(80*s, s, "model/e@4"),
+		}},
+		{"loads-outlast-their-calls", []Step{probe(oneWorker), {At: s, For: longestServiceGap + 5*s, Operation: RepeatCalls, Targets: []string{"model/slow-a@7", "model/slow-b@7"}}}},
 		{"resources-with-soft-folders", []Step{probe(unequalWorkers, history.Soft), calls}},
 		{"resources-with-hard-folders", []Step{probe(unequalWorkers, history.Hard), calls}},
 		{"resources-during-faults", []Step{
@@ -153,6 +174,11 @@ func (d randomizer) addResources(p *Plan) {
 	for i := range p.Workers {
 		w := &p.Workers[i]
 		w.Resource = &ResourcePlan{Total: largestChatKey + d.Int64N(7), KeepsModels: i > 0 && d.chance(0.25), FailsLoads: d.chance(0.3)}
+		if d.chance(0.2) {
+			w.Resource.Defect = history.LoadsFail
+		} else if hasClass && d.chance(0.1) { // waits have no limit then
+			w.Resource.Defect = history.LoadsHang
+		}
 		if d.chance(0.6) { // otherwise, max_keys would nearly always be the tighter limit
 			w.Keys = strings.Join(slices.DeleteFunc(strings.Fields(w.Keys), func(word string) bool { return strings.HasPrefix(word, "max=") }), " ")
 		}
@@ -206,7 +232,9 @@ func (w *world) probeResources(host string) {
 		list = append(list, storedMethods()...)
 	}
 	for i := range list {
-		list[i].scheduleTimeout = probeTimeout
+		if list[i].scheduleTimeout = probeTimeout; list[i].name == modelFreeFlow {
+			list[i].tasks[0].timeout = probeTimeout // so that no timeout ends a close that hangs
+		}
 	}
 	w.hasModels.Store(w.registerClassBy(time.Now().Add(w.plan.Length), func() bool { return w.registerWorkflows(host, list) }))
 }
@@ -253,6 +281,29 @@ func (w *world) keepBusy(host string, keys []string, length time.Duration) {
 		w.background.Go(func() {
 			for time.Now().Before(end) && sleep(w.ctx, 50*time.Millisecond) == nil {
 				if w.observer.latest().view.CountUnfinishedKeyRuns(keyIDOf(name)) < 3 {
+					w.callSizedKey(host, name)
+				}
+			}
+		})
+	}
+}
+
+// callNewKeys calls one new key after the other, for the given time.
+func (w *world) callNewKeys(host string, length time.Duration) {
+	end := time.Now().Add(length)
+	for n := 0; time.Now().Before(end) && sleep(w.ctx, w.drawDurationBetween(0, 1500*time.Millisecond)) == nil; n++ {
+		w.background.Go(func() { w.callSizedKey(host, fmt.Sprintf("model/new-%d@1", n)) })
+	}
+}
+
+// repeatCalls calls each key again a second after its call has ended, for the given time.
+func (w *world) repeatCalls(host string, keys []string, length time.Duration) {
+	end := time.Now().Add(length)
+	for _, name := range keys {
+		w.recorder.Add(history.Event{Kind: history.CallsRepeated, Key: name, Limit: longestServiceGap, Due: w.recorder.Since(end)})
+		w.background.Go(func() {
+			for time.Now().Before(end) && sleep(w.ctx, time.Second) == nil {
+				if !w.observer.latest().view.KeyHasRuns(keyIDOf(name)) {
 					w.callSizedKey(host, name)
 				}
 			}

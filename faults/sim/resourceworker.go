@@ -30,7 +30,9 @@ type sizedInstance struct {
 
 	// fence is the highest fence of the key in this process. Up to endedFence, the key was refused or freed.
 	fence, endedFence int64
-	isLoaded          bool
+	// isLoaded is true from the start of the load on. A load that outlasts its call ends at readyAt.
+	isLoaded bool
+	readyAt  time.Time
 }
 
 // withModelLabel adds the options of the second class to the labels of a worker with a resource.
@@ -70,7 +72,8 @@ func (w WorkerPlan) withModelClass(chat *limpetv1.WorkerClass) []*limpetv1.Worke
 func (in *workerProcess) recordResource(id string) {
 	if r := in.plan.Resource; r != nil {
 		in.world.recorder.Add(history.Event{
-			Kind: history.ResourceDeclared, Worker: id, Incarnation: in.name, Amount: r.Total * limpetv1.AmountsPerUnit, Slots: parseKeyOptions(in.plan.Keys).max,
+			Kind: history.ResourceDeclared, Worker: id, Incarnation: in.name, Detail: r.Defect,
+			Amount: r.Total * limpetv1.AmountsPerUnit, Slots: parseKeyOptions(in.plan.Keys).max,
 			Class: &history.ClassOptions{NeverEvicts: slices.ContainsFunc(in.classes(), (*limpetv1.WorkerClass).GetNeverEvicts)},
 		})
 	}
@@ -127,7 +130,7 @@ func (b *execution) changeInstance(began history.Event) error {
 	case x.fence <= x.endedFence:
 		return errClaimRefused
 	case x.isLoaded:
-		return nil
+		return b.awaitLateLoad(x)
 	}
 	return b.loadInstance(x, began.Key)
 }
@@ -154,17 +157,35 @@ func (b *execution) loadInstance(x *sizedInstance, name string) error {
 	}
 	x.isLoaded, e.Kind = true, history.LoadBegan
 	w.recorder.Add(e)
-	took, isCalm := w.drawDurationBetween(0, 400*time.Millisecond), w.faultsEnded.Load()
+	took, isCalm, defect := w.drawDurationBetween(0, 400*time.Millisecond), w.faultsEnded.Load(), b.plan.Resource.Defect
+	switch {
+	case defect == history.LoadsHang:
+		x.readyAt = time.Now().Add(time.Hour)
+		return b.awaitLateLoad(x)
+	case strings.HasPrefix(id.Key(), "slow"):
+		x.readyAt = time.Now().Add(slowLoad)
+		return b.awaitLateLoad(x)
+	}
 	switch n := w.randomIndex(50); {
 	case n == 0 && !isCalm && !w.plan.hasProbes():
 		took = executeTimeout + time.Second
 	case n < 5:
 		took = w.drawDurationBetween(time.Second, 2500*time.Millisecond)
 	}
-	fails := (b.plan.Resource.FailsLoads && strings.HasPrefix(id.Key(), "fragile")) || (!isCalm && w.chance(0.08))
+	fails := (b.plan.Resource.FailsLoads && strings.HasPrefix(id.Key(), "fragile")) || (!isCalm && (defect == history.LoadsFail || w.chance(0.08)))
 	if sleep(b.ctx, took) != nil || !b.waitThawed() || fails {
 		b.closeInstance(x, name)
 		return errLoadFailed
+	}
+	return nil
+}
+
+// awaitLateLoad waits for a load that goes on if its call ends, as in Python. Such loads end with the scenario's faults.
+func (b *execution) awaitLateLoad(x *sizedInstance) error {
+	for time.Now().Before(x.readyAt) && !b.world.faultsEnded.Load() {
+		if err := sleep(b.ctx, min(time.Second, time.Until(x.readyAt))); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -198,14 +219,22 @@ func (in *workerProcess) closeLeftInstances() {
 	}
 }
 
-// closeInstance runs the hook close if the instance is loaded. Only the end of the process interrupts it.
+// closeInstance runs the hook close if the instance is loaded. Some closes are slow or hang. Only the end of the process
+// interrupts them.
 func (in *workerProcess) closeInstance(x *sizedInstance, name string) {
 	if !x.isLoaded {
 		return
 	}
-	_ = sleep(in.ctx, in.world.drawDurationBetween(0, 400*time.Millisecond))
+	w := in.world
+	took := w.drawDurationBetween(0, 400*time.Millisecond)
+	if !w.faultsEnded.Load() && !w.plan.hasProbes() && w.chance(0.04) {
+		took = slowClose
+	}
+	for sleep(in.ctx, took) == nil && in.plan.Resource.Defect == history.ClosesHang && !w.faultsEnded.Load() {
+		took = time.Second
+	}
 	in.waitThawed()
-	x.isLoaded = false
+	x.isLoaded, x.readyAt = false, time.Time{}
 	in.world.recorder.Add(history.Event{Kind: history.InstanceClosed, Incarnation: in.name, Key: name})
 	in.takeAmount(-amountOf(name))
 }
