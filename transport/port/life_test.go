@@ -450,7 +450,7 @@ func TestBrokenAnswerHasTheServersLastLines(t *testing.T) {
 
 // Raft's heartbeats must get their turn between the ends.
 func TestConnectionsThatEndTogetherTakeTurns(t *testing.T) {
-	const conns = 300
+	const conns, atOnce = 150, 50
 	for name, open := range map[string]func(*fixture) *callerSide{
 		"WebSockets": func(f *fixture) *callerSide { return f.openSocket() },
 		"events":     func(f *fixture) *callerSide { c := f.get("/events"); wantBytes(f.t, c.head().Body, "hi"); return c },
@@ -465,13 +465,31 @@ func TestConnectionsThatEndTogetherTakeTurns(t *testing.T) {
 				for _, c := range all {
 					_ = c.Close()
 				}
-				for left := conns - 100; left >= 0; left -= 100 {
+				for left := conns - atOnce; left >= 0; left -= atOnce {
 					f.wantMetric("connections", float64(left))
 					time.Sleep(10 * time.Millisecond)
 				}
 			})
 		})
 	}
+}
+
+func TestCloseFramesTakeTurns(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w").setUsualServer()
+		var all []*callerSide
+		for range 150 {
+			all = append(all, f.openSocket())
+		}
+		f.takes(20*time.Millisecond, 20*time.Millisecond, func() {
+			for _, c := range all {
+				c.write(goingAway)
+			}
+			for _, c := range all {
+				wantBytes(f.t, c.reader, goingAway)
+			}
+		})
+	})
 }
 
 func TestOpenTabDoesNotDelayADrain(t *testing.T) {

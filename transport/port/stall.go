@@ -85,7 +85,7 @@ func sortByRank(stalled []stalledExchange, holderOf func(*Request) string) {
 // wakes goroutines, and Go has no priorities. While goroutines are runnable, it also polls the network only every 10 ms, and for only
 // 128 sockets. So Raft's heartbeats would wait behind all these ends, for longer than the leader's lease.
 const (
-	endsAtOnce  = 100
+	endsAtOnce  = 50
 	endInterval = 10 * time.Millisecond
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
-// The node copies the bytes of a WebSocket without decoding its messages. It only follows the lengths of the server's frames, so that
+// The node copies the bytes of a WebSocket without decoding its messages. It only follows the lengths of the frames, so that
 // it can send a close frame between two of them. That frame tells a client to connect again, and not to show an error.
 
 // goingAway is a close frame with the status 1001.
@@ -42,12 +42,12 @@ func (x *exchange) runWebSocket(h http.Header) error {
 	uploaded := make(chan struct{})
 	go func() {
 		defer close(uploaded)
-		_, _ = tunnel.Copy(x, fromCaller)
+		_, _ = tunnel.Copy(&frameWriter{x: x, to: x}, fromCaller)
 		x.awaitTurnToEnd()
 		_ = x.conn.stream.Close()
 		_ = caller.SetWriteDeadline(time.Now().Add(cutWriteTimeout))
 	}()
-	frames := &frameWriter{to: caller}
+	frames := &frameWriter{x: x, to: caller}
 	_, err = tunnel.Copy(frames, fromServer)
 	if x.awaitTurnToEnd(); isCut(err) {
 		x.cut(err)
@@ -78,6 +78,7 @@ func (x *exchange) sendUpgrade(caller net.Conn, h http.Header) error {
 
 // frameWriter follows the frames of a WebSocket that are written to it (RFC 6455, section 5.2).
 type frameWriter struct {
+	x  *exchange
 	to io.Writer
 	// header has the first headerBytes bytes of an incomplete header.
 	header      [14]byte
@@ -85,8 +86,11 @@ type frameWriter struct {
 	payloadLeft uint64
 }
 
-// Write implements [io.Writer].
+// Write implements [io.Writer]. A close frame begins the end of the WebSocket, so it waits for that end's turn.
 func (f *frameWriter) Write(b []byte) (int, error) {
+	if len(b) > 0 && b[0] == goingAway[0] && f.isBetweenFrames() {
+		f.x.awaitTurnToEnd()
+	}
 	n, err := f.to.Write(b)
 	for rest := b[:n]; len(rest) > 0; {
 		if f.payloadLeft > 0 {
