@@ -18,7 +18,7 @@ install() {
 		case $name in
 		debian) # the Debian packages for tests and generators; the default
 			install_debian curl=curl gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full ip=iproute2 \
-				nginx=nginx-light haproxy=haproxy ;;
+				nginx=nginx-light haproxy=haproxy mkfs.btrfs=btrfs-progs ;;
 		python) # Python with venv
 			install_debian python3=python3-venv ;;
 		node) # Node.js and npm

@@ -3,7 +3,6 @@ package limpettest
 import (
 	"context"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -17,7 +16,7 @@ const folderHome = "00000000-0000-0000-0000-000000000000"
 
 // openDisk opens the disk of a new worker. Tests need no syncs, and must not lose folders on a machine with little space.
 func (n *node) openDisk(path string, cfg workerdisk.Config) (*workerdisk.Disk, error) {
-	cfg.SkipsSync, cfg.FreeBytes = true, func() (uint64, error) { return math.MaxUint64, nil }
+	cfg.SkipsSync, cfg.SkipsProbe, cfg.Usage = true, true, func() workerdisk.Usage { return workerdisk.Usage{} }
 	disk, err := workerdisk.Open(path, cfg)
 	n.update(func() { n.disk = disk })
 	return disk, err

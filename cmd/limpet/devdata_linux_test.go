@@ -111,7 +111,7 @@ func TestDevKeepsDataAndFoldersUntilFresh(t *testing.T) {
 
 	p = p.startAgain("--fresh", "--nodes=1", fmt.Sprint("--base-port=", testkit.FreePorts(t)))
 	p.wantNotebook("1x")
-	if marks, _ := filepath.Glob(filepath.Join(p.home, "limpet-dev/*/*/*/*/marks")); len(marks) != 1 {
+	if marks, _ := filepath.Glob(filepath.Join(p.home, "limpet-dev/*/*/*/marks")); len(marks) != 1 {
 		t.Errorf("after --fresh, the home directory has the folders %q, want one", marks)
 	}
 	p.interrupt()

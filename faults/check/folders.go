@@ -39,7 +39,7 @@ type folderHistory struct {
 	byID      map[string]*folderUser // by the ID of the instance
 	deletions map[string][]int       // by key; includes expiries and destroying calls, but no imports
 	copies    map[string]int         // by the new volume
-	moments   map[history.Kind][]int // of KeyLeftDisk, DiskForgotten and FolderFound
+	moments   map[history.Kind][]int // of KeyLeftDisk, DiskForgotten, FolderFound, VolumeFilled and VolumeFreed
 	restores  []period               // from the request for the backup until its restore
 }
 
@@ -69,7 +69,7 @@ func readFolderHistory(h history.History) *folderHistory {
 			u.closed = i
 		case history.VolumeCopied:
 			f.copies[e.Folder.Volume] = i
-		case history.KeyLeftDisk, history.DiskForgotten, history.FolderFound:
+		case history.KeyLeftDisk, history.DiskForgotten, history.FolderFound, history.VolumeFilled, history.VolumeFreed:
 			f.moments[e.Kind] = append(f.moments[e.Kind], i)
 		case history.ClusterRestored:
 			f.restores = append(f.restores, period{firstMomentAt(h, e.Since), i})
@@ -137,4 +137,12 @@ func (f *folderHistory) has(kind history.Kind, p period, matches func(history.Ev
 
 func (f *folderHistory) isDeletedIn(key string, p period) bool {
 	return slices.ContainsFunc(f.deletions[key], p.contains)
+}
+
+// isFullIn reports whether a volume has no free space at any moment of a period.
+func (f *folderHistory) isFullIn(volume string, p period) bool {
+	isOfVolume := func(e history.Event) bool { return e.Folder.Volume == volume }
+	return slices.ContainsFunc(f.moments[history.VolumeFilled], func(filled int) bool {
+		return filled <= p.to && isOfVolume(f.history[filled]) && !f.has(history.VolumeFreed, period{filled, p.from}, isOfVolume)
+	})
 }

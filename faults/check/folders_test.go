@@ -49,10 +49,23 @@ func plantedFolderHistories() []plantedHistory {
 		method        = []ev{{Kind: history.Assigned, TaskRun: "t"}, {Kind: history.FolderWritten, Call: "1", TaskRun: "t"}}
 		ends          = one(ev{Kind: history.TestEnded})
 		isFound       = one(ev{Kind: history.FolderFound, Folder: &history.Folder{Volume: "a", Lines: []string{"1"}}})
+		filled        = one(ev{Kind: history.VolumeFilled, Folder: &history.Folder{Volume: "a"}})
+		freed         = one(ev{Kind: history.VolumeFreed, Folder: &history.Folder{Volume: "a"}})
 		notEmpty      = slices.Clone(second)
 	)
+	// The first call stores only a timer, and the second cancels it.
+	endsTimer := func(cursor string) []ev {
+		sets, cancels := storedCall("a", nil, keyData{Timers: []history.KeyTimer{{Name: "t", ID: "t"}}}), storedCall("b", nil, keyData{Cancels: []string{"t"}})
+		publishes := storedCall("c", nil, keyData{Events: []string{"1"}})
+		cancels[1].Data.Cursor, publishes[1].Data.Cursor = "s.0", cursor
+		return slices.Concat(sets, cancels, publishes)
+	}
 	notEmpty[1].Folder = &history.Folder{IsNew: true, Lines: []string{"1"}}
 	return []plantedHistory{
+		{"a folder keeps the stream of a key without data", "I42", "", inOrder(first, endsTimer("s.0"))},
+		{"a stream ends although its key has a folder", "I42", "earlier cursors of its stream", inOrder(first, endsTimer("t.0"))},
+		{"a stream outlives a key without a folder", "I42", "an earlier stream", inOrder(endsTimer("s.0"))},
+
 		{"instances continue a folder", "I44", "", inOrder(first, second, soft("3", "a", "1", "2"))},
 		{"a new folder has files", "I44", "but it contains", inOrder(first, notEmpty)},
 		{"a key returns to its earlier folder", "I44", "older files", inOrder(first, soft("2", "b"), soft("3", "a", "1"))},
@@ -78,6 +91,9 @@ func plantedFolderHistories() []plantedHistory {
 		{"a SOFT key moves early", "I45", "and not after 1s", inOrder(leaves(history.Soft, 0, ""))},
 		{"a SOFT key moves without need", "I45", "worker w could take it", inOrder(leaves(history.Soft, time.Second, "w"))},
 		{"a SOFT key starts anew on a copy", "I45", "", inOrder(first, soft("2", "a2"))},
+		{"a full volume costs a SOFT folder", "I45", "", inOrder(first, filled, freed, soft("2", "a"))},
+		{"a volume was full before the folder", "I45", "has a SOFT folder", inOrder(filled, freed, first, soft("2", "a"))},
+		{"a full volume costs a HARD folder", "I45", "has a HARD folder", inOrder(firstHard, filled, hard("2", "a"))},
 		{"a HARD key moves", "I45", "has left its disk", inOrder(leaves(history.Hard, time.Hour, ""))},
 		{"a HARD key starts anew on a copy", "I45", "has a HARD folder", inOrder(firstHard, hard("2", "a2"))},
 		{"a HARD key is refused on a copy", "I45", "", inOrder(firstHard, refused("2", "a2"))},

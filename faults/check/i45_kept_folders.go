@@ -10,7 +10,8 @@ import (
 // changes nothing. A SOFT key can also go to another disk, but only after its wait, and if no worker of its disk can take it. No
 // worker removes a HARD folder unless its key was deleted.
 //
-// A key can also lose its folder by going to a copy of its volume. A SOFT key then gets a new folder, and a HARD key an error.
+// A key can also lose its folder by going to a copy of its volume. A SOFT key then gets a new folder, and a HARD key an error. A
+// SOFT folder can also be deleted while its volume is full.
 func KeptFolders(h history.History) []Violation {
 	found, f := violationList{invariant: "I45"}, readFolderHistory(h)
 	for _, u := range f.users {
@@ -61,6 +62,9 @@ func (f *folderHistory) mustKeep(u *folderUser, now int) bool {
 	}
 	if u.Strategy == history.Hard && u.isNew() {
 		return true
+	}
+	if u.Strategy == history.Soft && f.isFullIn(p.Folder.Volume, since) {
+		return false
 	}
 	isOnCopy := func(x *folderUser) bool { return x.Folder.Disk == p.Folder.Disk && x.Folder.Volume != p.Folder.Volume }
 	hasLeft := f.has(history.KeyLeftDisk, since, func(e history.Event) bool { return e.Key == u.Key })

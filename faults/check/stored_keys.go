@@ -16,6 +16,8 @@ type storedKeys struct {
 	changes  map[attempt]*history.KeyData
 	requests map[string]*history.KeyData // imports and deletions, by call
 	timers   map[string]committedTimer   // by ID, including removed timers
+	// hasFolder contains the keys of a class with a folder. Their stream goes on without state and timers.
+	hasFolder map[string]bool
 }
 
 // keyVersion is the content of a key after a change.
@@ -50,7 +52,7 @@ type committedTimer struct {
 func followStoredKeys(h history.History, visit func(*storedKeys, history.Event)) {
 	k := &storedKeys{
 		versions: map[string][]keyVersion{}, began: map[attempt]history.Event{}, changes: map[attempt]*history.KeyData{},
-		requests: map[string]*history.KeyData{}, timers: map[string]committedTimer{},
+		requests: map[string]*history.KeyData{}, timers: map[string]committedTimer{}, hasFolder: map[string]bool{},
 	}
 	for _, e := range h {
 		visit(k, e)
@@ -59,6 +61,8 @@ func followStoredKeys(h history.History, visit func(*storedKeys, history.Event))
 			k.began[attemptOf(e)] = e
 		case history.MethodReturned:
 			k.changes[attemptOf(e)] = e.Data
+		case history.FolderRequested:
+			k.hasFolder[e.Key] = true
 		case history.Invoke:
 			k.requests[e.Call] = e.Data
 		case history.CallCompleted:
@@ -96,7 +100,7 @@ func (k *storedKeys) apply(e history.Event, change *history.KeyData, call string
 	for _, t := range change.Timers {
 		next.timers[t.Name], k.timers[t.ID] = t.ID, committedTimer{t, e}
 	}
-	if old.hasPosition() && !next.hasPosition() { // for example, the only timer of a key has ended
+	if old.hasPosition() && !next.hasPosition() && !k.hasFolder[e.Key] { // for example, the only timer of a key has ended
 		next.stream = old.stream + 1
 	}
 	k.versions[e.Key] = append(k.versions[e.Key], next)

@@ -31,6 +31,9 @@ const (
 
 	// VolumeCopied records that a new volume is a copy of the volume From.
 	VolumeCopied Kind = "lab.volume-copied"
+	// VolumeFilled records that a volume has no free space from now on, and VolumeFreed that it has some again.
+	VolumeFilled Kind = "lab.volume-filled"
+	VolumeFreed  Kind = "lab.volume-freed"
 	// FolderFound records a folder that a volume contains after TestEnded, whether it is current or not.
 	FolderFound Kind = "lab.folder-found"
 )

@@ -1,7 +1,11 @@
 package sim
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -46,7 +50,21 @@ func folderPlans() []Named {
 			{At: 6 * s, For: 5 * s, Operation: Drain, Targets: []string{"w3"}},
 		}
 	}
+	onFullVolumes := func(strategy string) []Step {
+		return []Step{
+			{At: s, For: 24 * s, Operation: UseStoredClass},
+			{At: s, For: 24 * s, Operation: UseFolders, Targets: []string{strategy}},
+			{At: 4 * s, For: 10 * s, Operation: FillVolume, Targets: []string{"w1"}},
+			{At: 7 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 10 * s, For: 11 * s, Operation: FillVolume, Targets: []string{"w3"}},
+			{At: 12 * s, For: 3 * s, Operation: KillDuringLoad},
+			{At: 17 * s, For: 500 * ms, Operation: WorkerHandOver, Targets: []string{"w1"}},
+		}
+	}
 	return []Named{
+		{"soft-folders-on-full-volumes", onFullVolumes(history.Soft)},
+		{"hard-folders-on-full-volumes", onFullVolumes(history.Hard)},
+		{"new-folders-avoid-a-full-volume", []Step{{At: s, For: 20 * s, Operation: ProbeFreeSpace, Targets: []string{history.Hard}}}},
 		{"soft-folders-during-faults", duringFaults(history.Soft)},
 		{"hard-folders-during-faults", duringFaults(history.Hard)},
 		{"soft-folders-after-a-restore", afterRestore(history.Soft)},
@@ -65,7 +83,7 @@ func (d randomizer) addFolders(p *Plan) {
 	p.DeclareFolder([]string{history.Soft, history.Hard}[d.IntN(2)])
 	p.Workers[1].SharesVolume = d.chance(0.6)
 	p.Steps = append(p.Steps, Step{At: time.Second, For: p.Length - 2*time.Second, Operation: UseFolders})
-	for _, op := range []Operation{KillDuringLoad, RollBackVolume, CloneVolume, LoseVolume} {
+	for _, op := range []Operation{KillDuringLoad, RollBackVolume, CloneVolume, LoseVolume, FillVolume} {
 		s := Step{At: d.randomDuration(2*time.Second, p.Length-7*time.Second), For: d.randomDuration(time.Second, 6*time.Second), Operation: op}
 		if s.Targets = []string{d.randomWorker(p), d.randomWorker(p)}; d.chance(0.5) {
 			p.Steps = append(p.Steps, s)
@@ -133,6 +151,10 @@ func (w *world) forgetUnreachableFolders() {
 	}
 }
 
+func (o Operation) probesDisks() bool {
+	return o == ProbeLostDisk || o == ProbeFullDisk || o == ProbeFreeSpace
+}
+
 // prepareDiskProbe sets enough slots for all calls. For ProbeFullDisk, each worker has room for one key.
 func (p *Plan) prepareDiskProbe(probe Operation) {
 	p.useOnlyThreeWorkers()
@@ -177,6 +199,62 @@ func (w *world) probeFullDisk(host string, length time.Duration) {
 			w.fail("key %s has moved from the disk %s to %q, although an idle key could make room", key, disks[key], disk)
 		}
 		disks[key] = disk
+	}
+}
+
+// probeFreeSpace fills the volume of w1 and w2, then starts them with a full volume, and then fills all volumes. It fails the scenario if
+// a new folder goes to a full volume without need, or if a key can't load.
+func (w *world) probeFreeSpace(host string, length time.Duration) {
+	v := w.volumes
+	if v.isProbed.Store(true); !w.registerForProbe(host, length) {
+		return
+	}
+	diskOf := func(worker string) string {
+		id, _ := os.ReadFile(filepath.Join(v.path(v.of(worker)), "disk-id"))
+		return strings.TrimSpace(string(id))
+	}
+	keys := 0
+	newKey := func() string { keys++; return stickyKey(keys) }
+	expectNewKeysAtW3 := func(situation string) {
+		var calls sync.WaitGroup
+		for range 4 {
+			key := newKey()
+			calls.Go(func() {
+				if disk := w.diskAfterCall(host, key); disk != diskOf("w3") && w.ctx.Err() == nil {
+					w.fail("the new key %s has got the disk %q %s, and not the disk with free space", key, disk, situation)
+				}
+			})
+		}
+		calls.Wait()
+	}
+	old := newKey()
+	for w.diskAfterCall(host, old) != diskOf("w1") && w.ctx.Err() == nil {
+		old = newKey()
+	}
+	v.fill(v.of("w1"))
+	expectNewKeysAtW3("before the next report")
+	expectNewKeysAtW3("after the report")
+
+	fenceOfOld := func() int64 {
+		n := w.observer.latest()
+		return n.view.FolderOf(n.storedKey(storedKeyID(old))).Fence
+	}
+	before := fenceOfOld()
+	w.releaseStickyKey(host, old)
+	if disk := w.diskAfterCall(host, old); (disk != diskOf("w1") || fenceOfOld() == before) && w.ctx.Err() == nil {
+		w.fail("key %s has not loaded its folder on the full disk", old)
+	}
+
+	full := v.create()
+	v.fill(full)
+	w.replaceVolume(v.of("w1"), full)
+	expectNewKeysAtW3("at the start of a worker")
+	_ = sleep(w.ctx, time.Second)
+	expectNewKeysAtW3("after the start of a worker")
+
+	v.fill(v.of("w3"))
+	if key := newKey(); w.diskAfterCall(host, key) == "" && w.ctx.Err() == nil {
+		w.fail("the new key %s has got no folder while all disks are full", key)
 	}
 }
 

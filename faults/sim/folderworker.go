@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -59,15 +58,11 @@ type folderInstance struct {
 // openDisk opens the volume of a new process, and cleans it up until the process ends.
 func (in *workerProcess) openDisk() {
 	w, isHard := in.world, in.plan.Folder == history.Hard
-	free := uint64(math.MaxInt64)
-	if isHard { // a full disk must not cost a HARD folder
-		free = 0
-	}
 	volume := w.volumes.of(in.host)
 	w.volumes.mu.Lock() // otherwise, Open could wait for another process while the caller holds a mutex
 	disk, err := workerdisk.Open(w.volumes.path(volume), workerdisk.Config{
-		Holder: in.name, Classes: map[string]bool{keySpace: isHard}, Cluster: folderCalls{in}, SkipsSync: true,
-		FreeBytes: func() (uint64, error) { return free, nil },
+		Holder: in.name, Classes: map[string]bool{keySpace: isHard}, Cluster: folderCalls{in}, SkipsSync: true, SkipsProbe: true,
+		Usage: func() workerdisk.Usage { return w.volumes.usage(volume, isHard) },
 	})
 	w.volumes.mu.Unlock()
 	if err != nil {
@@ -247,7 +242,7 @@ func (b *execution) loadFolder(x *folderInstance) error {
 	if w.killsDuringLoad.Load() && w.chance(0.4) {
 		b.crashAndRestart()
 	}
-	if sleep(b.ctx, w.drawDurationBetween(0, 200*time.Millisecond)) != nil || !b.waitThawed() || (!w.faultsEnded.Load() && w.chance(0.08)) {
+	if sleep(b.ctx, w.drawDurationBetween(0, 200*time.Millisecond)) != nil || !b.waitThawed() || (!w.faultsEnded.Load() && !w.volumes.isProbed.Load() && w.chance(0.08)) {
 		return errLoadFailed
 	}
 	if err := b.appendLine(x, "loaded", history.Event{Kind: history.FolderWritten}); err != nil || !folder.IsNew {

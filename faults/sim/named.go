@@ -400,7 +400,7 @@ func (n Named) Plan(seed uint64) *Plan {
 			p.useOnlyThreeWorkers()
 			p.StoreClass()
 		}
-		if s.Operation == UseFolders || s.Operation == ProbeLostDisk || s.Operation == ProbeFullDisk { // UseFolders follows the step that uses the class
+		if s.Operation == UseFolders || s.Operation.probesDisks() { // UseFolders follows the step that uses the class
 			p.Steps, p.Length, p.SDKClients = slices.Clone(n.Steps), s.At+s.For+time.Second, nil
 			if s.Operation == UseFolders {
 				p.Workers[0].Keys, p.Workers[0].Slots, p.Workers[1].Slots = "", 4, 4 // w1 has many folders when it freezes, and w2 waits for them

@@ -151,6 +151,7 @@ const (
 	UsePorts        Operation = "use-ports"         // report traffic for the keys of a stored class, for the time For; the workers then declare ports
 	ProbeLostDisk   Operation = "probe-lost-disk"   // measure how long SOFT keys wait for a lost disk; the workers need DeclareFolder
 	ProbeFullDisk   Operation = "probe-full-disk"   // like ProbeLostDisk, for keys whose disk has no room
+	ProbeFreeSpace  Operation = "probe-free-space"  // like ProbeLostDisk, for volumes without free space
 	UseResources    Operation = "use-resources"     // call keys of many sizes for the time For; the workers need a Resource
 	ProbeResources  Operation = "probe-resources"   // register both classes with a resource; all tasks are short, so waits have a limit
 	CallNewKeys     Operation = "call-new-keys"     // call a new key about every second for the time For; needs ProbeResources
@@ -204,6 +205,7 @@ const (
 	RollBackVolume Operation = "roll-back-volume" // copy the volume of Targets[0], and restart its workers with the copy after the time For
 	CloneVolume    Operation = "clone-volume"     // Targets[1] uses a copy of the volume of Targets[0] for the time For
 	LoseVolume     Operation = "lose-volume"      // restart the workers of the volume of Targets[0] with an empty one
+	FillVolume     Operation = "fill-volume"      // the volume of Targets[0] has no free space for the time For
 )
 
 // String returns the step as a line of the script.

@@ -211,7 +211,7 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return func() { w.damageTable(s); w.crashNode(s.Targets[0], false) }, func() { w.startNode(s.Targets[0]) }
 	case RemoveTable:
 		return func() { w.damageTable(s) }, nil
-	case KillDuringLoad, RollBackVolume, CloneVolume, LoseVolume:
+	case KillDuringLoad, RollBackVolume, CloneVolume, LoseVolume, FillVolume:
 		return w.volumeFault(s)
 	case KillDuringSteps:
 		return func() { w.killsDuringSteps.Store(true) }, func() { w.killsDuringSteps.Store(false) }

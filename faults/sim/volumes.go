@@ -8,18 +8,25 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
-// This file contains the volumes of workers, which are real directories, and their faults. A fault never changes a volume. It gives
-// workers another one instead, so that the checkers can see at the end which folders the workers have removed.
+// This file contains the volumes of workers, which are real directories, and their faults. A fault never changes the files of a volume.
+// It gives workers another volume or other figures of free space instead, so that the checkers can see at the end which folders the
+// workers have removed.
 
 // volumes is the set of all volumes of a scenario.
 type volumes struct {
 	world *world
 	root  string
+	// isFull has an entry for each volume that was ever filled.
+	isFull sync.Map
+	// isProbed is true while no load may fail by chance.
+	isProbed atomic.Bool
 
 	mu      sync.Mutex
 	names   []string
@@ -69,6 +76,27 @@ func (v *volumes) mount(host, name string) {
 	v.mounted[host] = name
 }
 
+// usage returns the figures of a volume. A volume for HARD folders starts nearly full, because the cleanup must not cost any of them.
+func (v *volumes) usage(name string, isHard bool) workerdisk.Usage {
+	u := workerdisk.Usage{FreeBytes: 1000, TotalBytes: 1000}
+	if isFull, wasFilled := v.isFull.Load(name); isFull == true {
+		u.FreeBytes = 0
+	} else if isHard && !wasFilled {
+		u.FreeBytes = 75
+	}
+	return u
+}
+
+// fill takes all free space of a volume, until the returned function is called.
+func (v *volumes) fill(name string) (free func()) {
+	v.world.recorder.Add(history.Event{Kind: history.VolumeFilled, Folder: &history.Folder{Volume: name}})
+	v.isFull.Store(name, true)
+	return func() {
+		v.isFull.Store(name, false)
+		v.world.recorder.Add(history.Event{Kind: history.VolumeFreed, Folder: &history.Folder{Volume: name}})
+	}
+}
+
 // clone returns the name of a new copy of a volume. The copy must show one moment, like the snapshot of a real volume. So clone
 // first sleeps until a random nanosecond, in which all other goroutines are waiting.
 func (v *volumes) clone(from string) string {
@@ -111,6 +139,9 @@ func (w *world) volumeFault(s Step) (begin, end func()) {
 		return func() { w.killsDuringLoad.Store(true) }, func() { w.killsDuringLoad.Store(false) }
 	case RollBackVolume:
 		return func() { other = v.clone(v.of(s.Targets[0])) }, func() { w.replaceVolume(v.of(s.Targets[0]), other) }
+	case FillVolume:
+		var free func()
+		return func() { free = v.fill(v.of(s.Targets[0])) }, func() { free() }
 	case CloneVolume:
 		own := v.of(s.Targets[1])
 		return func() { w.restartWithVolume(v.clone(v.of(s.Targets[0])), s.Targets[1]) }, func() { w.restartWithVolume(own, s.Targets[1]) }

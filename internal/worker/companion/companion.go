@@ -24,6 +24,7 @@
 package companion
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -35,6 +36,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/worker/member"
 	"github.com/limpet-dev/limpet/internal/worker/nodes"
+	"github.com/limpet-dev/limpet/internal/worker/workerdisk"
 )
 
 const (
@@ -90,12 +92,14 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 		return err
 	}
 	defer set.Close()
-	latest := state.text()
-	hello := message{Name: state.identity.Name(), Resume: latest}
+	hello := message{Name: state.identity.Name()}
 	w := &worker{nodes: set, isRegistered: make(chan struct{})}
 	if cfg.Disk != nil {
-		hello.Disk, hello.DiskError = w.serveFolders(ctx, &cfg, library)
+		hello.Disk, hello.DiskError = w.serveFolders(ctx, &cfg, state.disk, library)
+		state.disk = cmp.Or(state.disk, hello.Disk)
 	}
+	latest := state.text()
+	hello.Resume = latest
 	if hello.ServesPorts = cfg.HasPorts; cfg.HasPorts {
 		w.ports = newPortServer(ctx, &cfg, w.folders, library)
 		go w.ports.runTunnels(member.Tunnels{Nodes: set, Headers: cfg.headers(), WorkerID: w.currentID}, w.isRegistered)
@@ -106,7 +110,7 @@ func run(ctx context.Context, in *json.Decoder, library *output, version string,
 		Nodes: set, Token: cfg.Token, Version: version, Logger: log, Identity: &state.identity, Bind: state.addr, Disabled: cfg.IsDiskOnly,
 		OnContact: w.warnIfOnlyWorkerConnects(log),
 		OnUpdate: func(addr string, cluster *limpetv1.GetNodesResponse) {
-			if text := (resumeState{state.identity, addr, cluster}).text(); text != latest {
+			if text := (resumeState{state.identity, addr, cluster, state.disk}).text(); text != latest {
 				latest = text
 				library.send(message{Resume: text})
 			}
@@ -171,9 +175,10 @@ func (w *worker) currentID() string {
 	return id
 }
 
-// serveFolders opens the worker's disk. It returns the disk's ID, or else the text of an error.
-func (w *worker) serveFolders(ctx context.Context, cfg *config, library *output) (id, problem string) {
-	w.folders = newFolderServer(ctx, cfg, member.FolderCalls{Nodes: w.nodes, Headers: cfg.headers(), WorkerID: w.currentID}, w.isRegistered, library)
+// serveFolders opens the worker's disk, which keeps the ID that an earlier companion has reported. It returns the disk's ID, or else the text of an error.
+func (w *worker) serveFolders(ctx context.Context, cfg *config, earlierID string, library *output) (id, problem string) {
+	cluster := member.FolderCalls{Nodes: w.nodes, Headers: cfg.headers(), WorkerID: w.currentID}
+	w.folders = newFolderServer(ctx, cfg, workerdisk.Config{ID: earlierID, Cluster: cluster}, w.isRegistered, library)
 	disk, err := w.folders.openDisk() //nolint:contextcheck // opening a disk has a time limit of its own
 	if err != nil {
 		return "", err.Error()

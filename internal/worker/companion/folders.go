@@ -66,11 +66,12 @@ type openFolder struct {
 }
 
 // newFolderServer starts to lock the folders of the first line again. It makes no network call before isRegistered is closed.
-func newFolderServer(ctx context.Context, cfg *config, cluster workerdisk.Cluster, isRegistered <-chan struct{}, library *output) *folderServer {
+// Of base, it uses only ID and Cluster.
+func newFolderServer(ctx context.Context, cfg *config, base workerdisk.Config, isRegistered <-chan struct{}, library *output) *folderServer {
 	s := &folderServer{library: library, open: map[int64]openFolder{}, isRegistered: isRegistered, path: cfg.Disk.Path}
 	s.ctx, s.cancel = context.WithCancel(ctx)
 	s.config = workerdisk.Config{
-		Holder: workerdisk.DescribeHolder(cfg.Disk.WorkerName, cfg.Parent), Classes: map[string]bool{}, Cluster: cluster,
+		Holder: workerdisk.DescribeHolder(cfg.Disk.WorkerName, cfg.Parent), Classes: map[string]bool{}, Cluster: base.Cluster, ID: base.ID,
 		Logger: slog.New(infoOutput{library}),
 	}
 	for _, class := range cfg.Disk.Classes {

@@ -236,6 +236,17 @@ func TestRestartedCompanionLocksTheFoldersAgain(t *testing.T) {
 	}
 }
 
+func TestEmptiedDiskKeepsItsIDInTheNextCompanion(t *testing.T) {
+	node := startFolderNode(t)
+	first := <-node.startCompanion(t, nil).messages
+	node.path = t.TempDir() // the first companion still runs, and would write the ID again
+	second := <-node.startCompanion(t, func(cfg *config) { cfg.Resume = first.Resume }).messages
+	afterRestart := <-node.startCompanion(t, nil).messages
+	if second.Disk != first.Disk || afterRestart.Disk != first.Disk {
+		t.Errorf("got the IDs %s and %s, want %s", second.Disk, afterRestart.Disk, first.Disk)
+	}
+}
+
 // emptyCluster has no folders.
 type emptyCluster struct{ workerdisk.Cluster }
 

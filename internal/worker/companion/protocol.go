@@ -244,6 +244,7 @@ type resumeState struct {
 	identity gossipnet.Identity
 	addr     string                     // empty until gossip has started
 	cluster  *limpetv1.GetNodesResponse // nil until gossip has started
+	disk     string                     // the ID with which the worker registers; the directory may lose it
 }
 
 // resumeJSON is the format of the resume text. An upgrade can replace the program while a worker runs, so later releases
@@ -252,6 +253,7 @@ type resumeJSON struct {
 	Seed    []byte `json:"seed"`
 	Addr    string `json:"addr"`
 	Cluster []byte `json:"cluster"`
+	Disk    string `json:"disk,omitempty"`
 }
 
 // errMalformedResume does not quote the text, which contains keys.
@@ -259,7 +261,7 @@ var errMalformedResume = errors.New("the resume text is malformed")
 
 func (s resumeState) text() string {
 	cluster, _ := proto.Marshal(s.cluster) // the message was decoded before, so it is valid
-	text, _ := json.Marshal(resumeJSON{s.identity.Seed(), s.addr, cluster})
+	text, _ := json.Marshal(resumeJSON{s.identity.Seed(), s.addr, cluster, s.disk})
 	return string(text)
 }
 
@@ -277,6 +279,7 @@ func parseResume(text string) (s resumeState, err error) {
 	if fields.Addr != "" {
 		s.addr, s.cluster = fields.Addr, cluster
 	}
+	s.disk = fields.Disk
 	s.identity, err = gossipnet.IdentityFromSeed(fields.Seed)
 	return s, err
 }

@@ -3,8 +3,8 @@ package workerdisk
 // This file deletes folders. It must never destroy work by mistake, so these are the only reasons:
 //
 //   - The cluster reports the folder's ID as deleted, or its key as deleted after the folder's latest load (deleted_keys.go).
-//     These are the only reasons for a complete HARD folder.
-//   - The folder's first load never completed.
+//     These are the only reasons for a HARD folder that a method can have used.
+//   - The folder's first load never completed, or the cluster has never confirmed the folder, and doesn't know it.
 //   - The folder is SOFT, and was set aside three days ago.
 //   - The folder is SOFT, no instance has it, and the disk is nearly full.
 //
@@ -45,7 +45,8 @@ const (
 	checkBatch = 250
 
 	setAsideLifetime = 72 * time.Hour
-	minFreeBytes     = 2 << 30
+	// unconfirmedLifetime is far longer than a CREATE can be on its way.
+	unconfirmedLifetime = 10 * time.Minute
 	// maxReportedPaths limits the paths that one process names in warnings.
 	maxReportedPaths = 100
 )
@@ -70,7 +71,7 @@ func (d *Disk) Run(ctx context.Context) {
 			}
 			nextSweep = time.Now().Add(interval)
 		}
-		if err == nil && !time.Now().Before(nextSpaceSearch) && d.isNearlyFull() {
+		if err == nil && !time.Now().Before(nextSpaceSearch) && d.needsSpace(ctx) {
 			err = d.freeSpace(ctx, home)
 			nextSpaceSearch = time.Now().Add(lowSpaceInterval)
 		}
@@ -92,14 +93,15 @@ func (d *Disk) Sweep(ctx context.Context) error {
 	if err == nil {
 		err = d.checkAllFolders(ctx, home)
 	}
-	if err == nil && d.isNearlyFull() {
+	if err == nil && d.needsSpace(ctx) {
 		err = d.freeSpace(ctx, home)
 	}
 	return err
 }
 
-// check calls CheckFolders. It fails if the request is about another home than the cluster's.
+// check calls CheckFolders with a new measurement of the disk. It fails if the request is about another home than the cluster's.
 func (d *Disk) check(ctx context.Context, request *limpetv1.CheckFoldersRequest) (*limpetv1.CheckFoldersResponse, error) {
+	request.DiskSpace = d.measure(ctx)
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	response, err := call(ctx, d, d.cfg.Cluster.CheckFolders, request)
@@ -287,6 +289,10 @@ func (d *Disk) setAsideOutdated(ctx context.Context, home string, folders []loca
 		switch {
 		case f.isGone():
 			d.reportFailure(f.path(), f.dir.moveToTrash(f.ID))
+		case f.IsUnconfirmed:
+			if time.Since(f.UsedAt) >= unconfirmedLifetime {
+				d.reportFailure(f.path(), f.dir.moveToTrash(f.ID))
+			}
 		case d.isHard(f.record):
 			d.warnOnce(f.path(), "the cluster doesn't know this HARD folder as its key's folder on this disk; it stays, "+
 				"because it may be the only copy of its files", "class", f.Class, "key", f.Key)
@@ -316,11 +322,6 @@ func (d *Disk) findOutdated(ctx context.Context, home string, folders []localFol
 	}), nil
 }
 
-func (d *Disk) isNearlyFull() bool {
-	free, err := d.cfg.FreeBytes()
-	return err == nil && free < minFreeBytes
-}
-
 // freeSpace deletes SOFT folders until the disk has enough space: first the folders that are set aside, then the longest unused.
 // The cluster learns of a deletion when the key returns.
 func (d *Disk) freeSpace(ctx context.Context, home string) error {
@@ -341,16 +342,16 @@ func (d *Disk) freeSpace(ctx context.Context, home string) error {
 	slices.SortStableFunc(setAside, func(a, b localFolder) int { return a.SetAsideAt.Compare(b.SetAsideAt) })
 	slices.SortFunc(usable, func(a, b localFolder) int { return cmp.Or(a.UsedAt.Compare(b.UsedAt), cmp.Compare(a.Fence, b.Fence)) })
 	for _, f := range slices.Concat(setAside, usable) {
-		if ctx.Err() != nil || !d.isNearlyFull() {
+		if ctx.Err() != nil || !d.needsSpace(ctx) {
 			return ctx.Err()
 		}
 		if f.removeIf(ctx, func(r record) bool { return r.IsComplete && !d.isHard(r) && r.UsedAt.Equal(f.UsedAt) }) {
-			d.cfg.Logger.Info("deleted a SOFT folder, because the disk has less than 2 GiB of free space", "class", f.Class, "key", f.Key)
+			d.cfg.Logger.Info("deleted a SOFT folder, because the disk is nearly full", "class", f.Class, "key", f.Key)
 			d.emptyTrash(ctx, home, false)
 		}
 	}
-	if d.isNearlyFull() {
-		d.warnOnce(d.path, "the disk has less than 2 GiB of free space, so SOFT folders are deleted soon after their instances have closed")
+	if d.needsSpace(ctx) {
+		d.warnOnce(d.path, "the disk is nearly full, so SOFT folders are deleted soon after their instances have closed")
 	}
 	return nil
 }

@@ -215,7 +215,7 @@ func TestOutdatedSoftFolderStaysForThreeDays(t *testing.T) {
 		time.Sleep(time.Second)
 		w.sweep()
 		wantTexts(t, w.path, "current")
-		if _, err := os.Stat(filepath.Dir(path)); err == nil || w.log.count("key=k path="+path) != 1 {
+		if _, err := os.Stat(w.keyDirOf(soft, "k")); err == nil || w.log.count("key=k path="+path) != 1 {
 			t.Errorf("got error %v for the key's directory, and the log %s", err, &w.log.text)
 		}
 	})
@@ -330,9 +330,10 @@ func TestFullDiskLosesSetAsideFoldersFirstAndThenTheLongestUnused(t *testing.T) 
 		c, root := newCluster(), t.TempDir()
 		room := 100 // the number of folders, including the trash, that leave enough space
 		w := c.start(t, root, func(cfg *Config) {
-			cfg.FreeBytes = func() (uint64, error) {
-				texts, err := filepath.Glob(filepath.Join(root, "*", "*", "*", "text"))
-				return uint64(minFreeBytes + room - len(texts)), err
+			cfg.Usage = func() Usage {
+				used, _ := filepath.Glob(filepath.Join(root, "*", "*", "text"))
+				trash, _ := filepath.Glob(filepath.Join(root, "*", trashName, "*", "text"))
+				return Usage{FreeBytes: int64(maxMarginBytes + room - len(used) - len(trash)), TotalBytes: largeDisk}
 			}
 		})
 		for _, key := range []string{"open", "closed last", "oldest", "newer", "set aside"} {

@@ -2,6 +2,7 @@ package workerdisk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -21,7 +22,8 @@ import (
 const (
 	soft, hard = "Cache", "Work"
 	firstHome  = "11111111-1111-1111-1111-111111111111"
-	secondHome = "22222222-2222-2222-2222-222222222222"
+	secondHome = "11112222-2222-2222-2222-222222222222" // it shares the directory of its short paths
+	largeDisk  = 1 << 40
 )
 
 var errDown = errors.New("no node answers")
@@ -46,6 +48,10 @@ type cluster struct {
 	deletedKeys []*limpetv1.DeletedKey
 	holders     []string // of all WAIT changes
 	changes     []limpetv1.FolderChange_Operation
+	// needsLongPath is part of each answer to GET. If hasOtherDisks is set, DECLINE takes the key away.
+	needsLongPath, hasOtherDisks bool
+	// shortage is from the latest report.
+	shortage limpetv1.DiskSpace_Shortage
 	// before and after run around each call, with GET, CHECK or the name of the operation. An error fails the call.
 	before, after func(call string) error
 }
@@ -119,7 +125,7 @@ type worker struct {
 	cluster *cluster
 	log     lockedBuffer
 	// freeBytes is 0 for plenty of space.
-	freeBytes atomic.Uint64
+	freeBytes atomic.Int64
 }
 
 func (c *cluster) start(tb testing.TB, path string, options ...func(*Config)) *worker {
@@ -127,7 +133,8 @@ func (c *cluster) start(tb testing.TB, path string, options ...func(*Config)) *w
 	w := &worker{tb: tb, cluster: c}
 	cfg := Config{
 		Holder: "a worker", Classes: map[string]bool{soft: false, hard: true}, Cluster: w, SkipsSync: true,
-		Logger: slog.New(slog.NewTextHandler(&w.log, nil)), FreeBytes: func() (uint64, error) { return w.freeBytes.Load() - 1, nil },
+		Logger: slog.New(slog.NewTextHandler(&w.log, nil)), SkipsProbe: true,
+		Usage: func() Usage { return Usage{FreeBytes: cmp.Or(w.freeBytes.Load(), largeDisk), TotalBytes: largeDisk} },
 	}
 	for _, option := range options {
 		option(&cfg)
@@ -143,7 +150,8 @@ func (w *worker) GetFolder(_ context.Context, request *limpetv1.GetFolderRequest
 	c, name := w.cluster, keyName{request.GetKey().GetSpace(), request.GetKey().GetKey()}
 	err = c.serve("GET", func() error {
 		f := c.folders[name]
-		response = &limpetv1.GetFolderResponse{Home: c.home, FolderId: f.id, Disk: f.disk, Fence: f.fence, Hard: f.isHard}
+		response = &limpetv1.GetFolderResponse{Home: c.home, FolderId: f.id, Disk: f.disk, Fence: f.fence, Hard: f.isHard, NeedsLongPath: c.needsLongPath}
+		c.shortage = request.GetDiskSpace().GetShortage()
 		if c.fences[name] != request.GetKey().GetFence() {
 			response = &limpetv1.GetFolderResponse{IsStale: true}
 		}
@@ -166,6 +174,9 @@ func (w *worker) PutFolder(_ context.Context, request *limpetv1.PutFolderRequest
 		switch operation := change.GetOperation(); {
 		case operation == limpetv1.FolderChange_WAIT:
 			c.holders = append(c.holders, change.GetHolder())
+		case operation == limpetv1.FolderChange_DECLINE && old.id == reported.id && !old.isHard && c.shortage != limpetv1.DiskSpace_NONE:
+			delete(c.folders, name)
+			response.IsStale = c.hasOtherDisks
 		case operation == limpetv1.FolderChange_DROP && old.id == reported.id && !old.isHard:
 			delete(c.folders, name)
 		case operation == limpetv1.FolderChange_KEEP && isSame, operation == limpetv1.FolderChange_CREATE && (isSame || !exists):
@@ -184,7 +195,7 @@ func (w *worker) CheckFolders(_ context.Context, request *limpetv1.CheckFoldersR
 		if len(request.GetFolders()) > limit || len(request.GetRemoved()) > limit {
 			w.tb.Error("a request has too many folders")
 		}
-		response.Home, response.Era = c.home, c.era
+		response.Home, response.Era, c.shortage = c.home, c.era, request.GetDiskSpace().GetShortage()
 		for _, k := range c.deletedKeys {
 			if request.DeletedAfter != nil && k.GetFence() > request.GetDeletedAfter() && len(response.DeletedKeys) < limit {
 				response.DeletedKeys = append(response.DeletedKeys, k)
@@ -228,6 +239,16 @@ func (w *worker) use(space, key, want, leave string) string {
 	must(w.tb, f.Loaded(w.tb.Context()))
 	writeText(w.tb, f.Path, leave)
 	return f.Path
+}
+
+// keyDirOf returns the directory with the records of a key in the first home.
+func (w *worker) keyDirOf(space, key string) string {
+	return keyDir{w.Disk, firstHome, naming.HashKey(space, key)}.path()
+}
+
+// recordOf returns the path of the record of the key k's folder at path.
+func (w *worker) recordOf(space, path string) string {
+	return filepath.Join(w.keyDirOf(space, "k"), filepath.Base(path)+recordSuffix)
 }
 
 func (w *worker) sweep() {
@@ -274,8 +295,9 @@ func wantNoKeys(tb testing.TB, root string) {
 	tb.Helper()
 	keys, _ := filepath.Glob(filepath.Join(root, firstHome, "[0-9a-f]*"))
 	trash, _ := filepath.Glob(filepath.Join(root, firstHome, trashName, "*"))
-	if len(keys)+len(trash) > 0 {
-		tb.Fatalf("the disk still has %v and %v", keys, trash)
+	folders, _ := filepath.Glob(filepath.Join(shortPathsOf(root, firstHome), "*"))
+	if len(keys)+len(trash)+len(folders) > 0 {
+		tb.Fatalf("the disk still has %v, %v and %v", keys, trash, folders)
 	}
 }
 

@@ -3,17 +3,25 @@
 // It promises that a folder has the files that the key's previous instance left there, or else is empty and new. The cluster
 // and the folder's record both store the folder's random ID and the fence of its latest load. A clone or a rolled-back
 // copy of the disk has another ID or a lower fence, so it is never handed to an instance. folder.go argues the order of the
-// steps, and cleanup.go has the rules for deleting.
+// steps, cleanup.go has the rules for deleting, and space.go notices a full disk.
 //
 // A disk has this layout:
 //
 //	disk-id                   the random ID of the disk
-//	HOME/                     the folders of one tenant of one cluster; the cluster chooses the name
-//	HOME/HASH/                the folders of one key; HASH is computed from the class and the key
+//	reserve/                  space for the records on a full disk
+//	HOME/                     the records of one tenant of one cluster; the cluster chooses the name
+//	HOME/HASH/                the records of one key; HASH is computed from the class and the key
 //	HOME/HASH/lock            locked by the process that uses or changes a folder of the key
-//	HOME/HASH/RANDOM/         the user's files; the folder's ID is HASH-RANDOM
-//	HOME/HASH/RANDOM.json     the folder's record, with the class and the key
+//	HOME/HASH/RANDOM.json     the record of the folder with the ID HASH-RANDOM, with the class and the key
+//	HOME/HASH/RANDOM          a link to the folder, only for people
 //	HOME/trash/               folders that are being deleted
+//	PREFIX/RANDOM/            the user's files; PREFIX is the first four characters of HOME
+//
+// The path of a folder is short, because the path of a Unix socket can have only about 100 bytes. It has no link, because programs
+// compare it with resolved paths. Only a key's record leads to a folder, and RANDOM has 60 bits, so no two keys meet in one folder.
+//
+// In release 0.4.0, RANDOM had 16 hexadecimal digits, and the files were in HOME/HASH/RANDOM/. Such folders keep this long path. The
+// cluster also asks for it while a worker of that release uses the disk. These workers take the same locks, and skip the shorter names.
 //
 // Several processes can use one disk. The package waits only with timers and channels, so it works in testing/synctest.
 package workerdisk
@@ -22,7 +30,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -43,7 +50,9 @@ import (
 
 const (
 	idFileName = "disk-id"
+	idBytes    = 32
 	trashName  = "trash"
+	hexDigits  = "0123456789abcdef"
 	// idLockTimeout limits the wait for another process that is writing the disk's ID.
 	idLockTimeout = 10 * time.Second
 	// directoryMode keeps other users out of the folders, also if the disk's own directory is a volume that all users can read.
@@ -55,8 +64,12 @@ var (
 	homePattern   = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 )
 
-// ErrKilled is returned by all calls after [Disk.Kill].
-var ErrKilled = errors.New("the process of this disk was killed")
+var (
+	// ErrKilled is returned by all calls after [Disk.Kill].
+	ErrKilled = errors.New("the process of this disk was killed")
+
+	errOtherID = errors.New("the directory has become another disk")
+)
 
 // Cluster has the calls of the service Member for folders. An implementation fills in the worker's ID, and tries other
 // nodes if one fails. All three calls are safe to repeat.
@@ -74,13 +87,15 @@ type Config struct {
 	Classes map[string]bool
 	Cluster Cluster
 	Logger  *slog.Logger
+	// ID is the ID with which the worker has already registered, or empty. The disk keeps it even if the directory was emptied.
+	ID string
 
-	// FreeBytes returns the free space of the disk. The default asks the operating system.
-	FreeBytes func() (uint64, error)
+	// Usage returns the figures of the disk's file system. The default asks the operating system.
+	Usage func() Usage
 	// Random is the source of IDs. The default is crypto/rand.
 	Random io.Reader
-	// SkipsSync turns off fsync, for tests.
-	SkipsSync bool
+	// SkipsSync turns off fsync, and SkipsProbe the files with which the disk tests and reserves its space. Both are for tests.
+	SkipsSync, SkipsProbe bool
 }
 
 // DescribeHolder returns the value of [Config.Holder] for a worker on this machine.
@@ -94,10 +109,17 @@ type Disk struct {
 	cfg  Config
 	path string // absolute
 	id   string
+	// wasFullAtStart is true if the disk had no space for its ID, and perhaps none for its directory.
+	wasFullAtStart bool
 	// home is the name that the cluster has last reported, or nil.
 	home atomic.Pointer[string]
 	// deletions is the progress in the cluster's list of deleted keys.
 	deletions deletionProgress
+
+	// space is locked during a measurement, and protects its latest result and the time of the latest successful probe.
+	space    sync.Mutex
+	shortage limpetv1.DiskSpace_Shortage
+	probedAt time.Time
 
 	// alive is locked for reading during each change of the disk, so that no change overlaps or follows Kill.
 	alive    sync.RWMutex
@@ -111,7 +133,7 @@ type Disk struct {
 }
 
 // Open returns the disk at path, and creates the directory and its ID if necessary. It reads no folder, and doesn't call
-// the cluster. A Disk needs no closing, but its folders do.
+// the cluster. A disk without any space opens too, so that the cluster learns of it. A Disk needs no closing, but its folders do.
 func Open(path string, cfg Config) (*Disk, error) {
 	if path == "" {
 		return nil, errors.New("the path of the disk is empty; it must name a directory")
@@ -126,24 +148,34 @@ func Open(path string, cfg Config) (*Disk, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	if cfg.FreeBytes == nil {
-		cfg.FreeBytes = func() (uint64, error) { return freeBytes(absolute) }
+	if cfg.Usage == nil {
+		cfg.Usage = func() Usage { return usageOf(nearestDirectory(absolute)) }
 	}
 	if cfg.Random == nil {
 		cfg.Random = rand.Reader
 	}
 	d := &Disk{cfg: cfg, path: absolute, locks: map[*fileLock]struct{}{}, reported: map[string]struct{}{}}
-	proposal, err := d.randomHex(16)
-	if err == nil {
-		d.id, err = d.readOrCreateID(context.Background(), proposal)
-	}
-	if err == nil {
+	if err = d.chooseID(); err == nil {
 		err = restrictHomes(absolute)
 	}
-	if err != nil {
+	if d.wasFullAtStart = isOutOfSpace(err); err != nil && !d.wasFullAtStart {
 		return nil, fmt.Errorf("open the disk %q: %w", path, err)
 	}
 	return d, nil
+}
+
+// chooseID sets d.id, even if it then fails to write the ID.
+func (d *Disk) chooseID() error {
+	proposal, err := d.randomName(hexDigits, idBytes)
+	if err != nil {
+		return err
+	}
+	d.id = cmp.Or(d.cfg.ID, proposal)
+	stored, err := d.readOrCreateID(context.Background(), d.id)
+	if err == nil {
+		d.id = cmp.Or(d.cfg.ID, stored)
+	}
+	return err
 }
 
 // ID returns the random ID of the disk, with which its workers register.
@@ -241,10 +273,9 @@ func (d *Disk) rememberHome(home string) error {
 	return nil
 }
 
-// createHome creates the directory of a home. If someone has emptied the disk while the worker runs, it also writes the ID
-// again: otherwise the next start would choose another ID, and lose the folders that are created until then.
+// createHome creates the directory of a home.
 func (d *Disk) createHome(ctx context.Context, home string) error {
-	if _, err := d.readOrCreateID(ctx, d.id); err != nil {
+	if err := d.writeID(ctx); err != nil {
 		return err
 	}
 	// The trash is created now, because a full disk has no room for it.
@@ -263,10 +294,14 @@ func (d *Disk) syncDirs(paths ...string) error {
 	return nil
 }
 
-func (d *Disk) randomHex(size int) (string, error) {
+// randomName returns size random characters of an alphabet, whose length must divide 256.
+func (d *Disk) randomName(alphabet string, size int) (string, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	data := make([]byte, size)
 	_, err := io.ReadFull(d.cfg.Random, data)
-	return hex.EncodeToString(data), err
+	for i, b := range data {
+		data[i] = alphabet[int(b)%len(alphabet)]
+	}
+	return string(data), err
 }

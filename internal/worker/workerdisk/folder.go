@@ -8,6 +8,7 @@ package workerdisk
 //  3. The cluster gives up a SOFT folder before a new one is made, so the key can't return to the old files.
 //  4. A new folder becomes complete on the disk before the cluster learns its ID, so the cluster never names half a clone.
 //     No method runs until the cluster has the ID, so a folder that the cluster never knew contains only the work of load.
+//     A HARD folder's record says so until the cluster has answered. So it can be discarded if the cluster has refused it.
 
 import (
 	"context"
@@ -18,6 +19,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/text/naming"
@@ -74,19 +78,35 @@ func (d *Disk) OpenFolder(ctx context.Context, space, key string, fence int64) (
 	}
 	for {
 		f := &Folder{dir: keyDir{d, *d.home.Load(), naming.HashKey(space, key)}, key: fenced}
-		if err := f.takeLock(ctx); err != nil {
-			return nil, err
-		}
-		err := f.choose(ctx)
+		err := f.takeLock(ctx)
 		if err == nil {
-			f.Path = f.dir.folderPath(f.record.ID)
-			return f, nil
+			if err = f.choose(ctx); err == nil {
+				f.Path = f.dir.folderPath(f.record.ID)
+				return f, nil
+			}
+			f.dir.unlock(f.lock)
 		}
-		f.dir.unlock(f.lock)
-		if !errors.Is(err, errOtherHome) {
+		switch {
+		case isOutOfSpace(err), isUnwritable(err), errors.Is(err, errOtherID):
+			return nil, f.declineAfter(ctx, err)
+		case !errors.Is(err, errOtherHome):
 			return nil, err
 		}
 	}
+}
+
+// declineAfter is called if the disk has refused a change with the error problem. It asks the cluster to take the key to another disk,
+// and returns [ErrStale] if the cluster has. That costs a SOFT key its folder, which it couldn't use. A HARD key stays.
+func (f *Folder) declineAfter(ctx context.Context, problem error) error {
+	f.dir.disk.expireProbe()
+	current, err := f.dir.disk.getFolder(ctx, f.key)
+	if err == nil && current.isFull && !current.GetHard() {
+		err = f.put(ctx, &limpetv1.FolderChange{Operation: limpetv1.FolderChange_DECLINE, FolderId: current.GetFolderId()})
+	}
+	if errors.Is(err, ErrStale) {
+		return err
+	}
+	return fmt.Errorf("open the key's folder on the disk %s: %w", f.dir.disk.id, problem)
 }
 
 // takeLock waits for the key's lock. During a long wait, the cluster knows the holder, for `limpet explain`.
@@ -150,20 +170,27 @@ func (f *Folder) choose(ctx context.Context) error {
 			return err
 		case exists && isCurrent:
 			r.IsHard = current.GetHard() // the folder stays HARD at least until the cluster has learned that it is SOFT
+			r.IsUnconfirmed = false
 			return f.keep(ctx, r, limpetv1.FolderChange_KEEP)
 		case exists:
 			return f.keep(ctx, r, limpetv1.FolderChange_CREATE)
 		}
 	}
-	if current.GetFolderId() != "" {
-		if current.GetHard() {
-			return f.refuse(current, records)
-		}
-		if err := f.put(ctx, &limpetv1.FolderChange{Operation: limpetv1.FolderChange_DROP, FolderId: current.GetFolderId()}); err != nil {
-			return err
-		}
+	switch id := current.GetFolderId(); {
+	case id != "" && current.GetHard():
+		return f.refuse(current.GetFolderResponse, records)
+	case current.isFull:
+		err = f.put(ctx, &limpetv1.FolderChange{Operation: limpetv1.FolderChange_DECLINE, FolderId: id})
+	case id != "":
+		err = f.put(ctx, &limpetv1.FolderChange{Operation: limpetv1.FolderChange_DROP, FolderId: id})
 	}
-	return f.create(records)
+	if err == nil {
+		err = d.writeID(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return f.create(records, current.GetNeedsLongPath())
 }
 
 // keep stores the new fence in an existing folder, and then in the cluster.
@@ -172,13 +199,30 @@ func (f *Folder) keep(ctx context.Context, r record, operation limpetv1.FolderCh
 	if err := f.dir.write(r, true); err != nil {
 		return err
 	}
+	f.record = r
 	if operation == limpetv1.FolderChange_CREATE { // the earlier instance may have failed before this step
 		if err := f.syncPath(); err != nil {
 			return err
 		}
 	}
-	f.record, f.isKnown = r, true
-	return f.put(ctx, &limpetv1.FolderChange{Operation: operation, FolderId: r.ID})
+	if err := f.put(ctx, &limpetv1.FolderChange{Operation: operation, FolderId: r.ID}); err != nil {
+		return err
+	}
+	return f.markConfirmed()
+}
+
+// markConfirmed is called when the cluster has stored the folder's ID, and before any method runs. The caller must have f.mu, or be
+// the only user of f.
+func (f *Folder) markConfirmed() error {
+	if confirmed := f.record; confirmed.IsUnconfirmed {
+		confirmed.IsUnconfirmed = false
+		if err := f.dir.write(confirmed, true); err != nil {
+			return err
+		}
+		f.record = confirmed
+	}
+	f.isKnown = true
+	return nil
 }
 
 // refuse returns the error for a HARD folder that this disk lacks. It sets older copies aside, so that they don't become
@@ -189,7 +233,7 @@ func (f *Folder) refuse(current *limpetv1.GetFolderResponse, records []record) e
 	if i := slices.IndexFunc(records, func(r record) bool { return r.ID == current.GetFolderId() }); i >= 0 {
 		switch r, path := records[i], f.dir.folderPath(records[i].ID); {
 		case r.isDamaged:
-			found = "has a missing or damaged record, " + path + recordSuffix
+			found = "has a missing or damaged record, " + f.dir.recordPath(r.ID)
 		case !r.isUsable() || r.Fence < current.GetFence():
 			found = "is an older copy, " + path
 		default:
@@ -213,33 +257,33 @@ func (f *Folder) refuse(current *limpetv1.GetFolderResponse, records []record) e
 }
 
 // create retires the key's other folders, and makes an empty one. The new folder needs no sync, because a crash discards it.
-func (f *Folder) create(others []record) error {
+func (f *Folder) create(others []record, needsLongPath bool) error {
 	for _, r := range others {
 		var err error
-		if r.isUsable() {
-			err = f.dir.setAside(r)
-		} else if r.isIncomplete() {
+		if r.isIncomplete() || r.IsUnconfirmed { // a CREATE with an earlier fence can't count anymore
 			err = f.dir.moveToTrash(r.ID)
+		} else if r.isUsable() {
+			err = f.dir.setAside(r)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	d := f.dir.disk
-	name, err := d.randomHex(randomBytes)
+	id, err := f.dir.newID(needsLongPath)
 	if err != nil {
 		return err
 	}
 	f.IsNew, f.record = true, record{
 		status:   status{IsHard: d.cfg.Classes[f.key.GetSpace()], Fence: f.key.GetFence(), UsedAt: time.Now().UTC()},
-		identity: identity{ID: f.dir.hash + "-" + name, Class: f.key.GetSpace(), Key: f.key.GetKey()},
+		identity: identity{ID: id, Class: f.key.GetSpace(), Key: f.key.GetKey()},
 	}
 	// The record comes first, because a directory without a record is never discarded.
 	if err = f.dir.write(f.record, false); err == nil {
-		err = d.change(func() error { return os.Mkdir(f.dir.folderPath(f.record.ID), directoryMode) })
+		err = f.dir.createDirectory(id)
 	}
 	if err != nil {
-		_ = f.dir.moveToTrash(f.record.ID) // the next sweep tries again
+		_ = f.dir.moveToTrash(id) // the next sweep tries again
 	}
 	return err
 }
@@ -247,10 +291,10 @@ func (f *Folder) create(others []record) error {
 // Loaded reports that the first load of a new folder has returned, and makes the folder the key's folder in the cluster.
 // For a kept folder, it does nothing. After an error, which can be [ErrStale], no method may run. A repeated call is safe.
 func (f *Folder) Loaded(ctx context.Context) error {
-	// A complete HARD folder stays until a person removes it. So if the key was deleted or has left during the load, the folder
-	// must not become complete. A failure of this call is left to the next one.
+	// A complete HARD folder stays for some time. So if the key was deleted or has left during the load, or its tenant has no more room,
+	// the folder must not become complete. Any other failure of this call is left to the next one.
 	if f.IsNew && f.dir.disk.cfg.Classes[f.key.GetSpace()] {
-		if _, err := f.dir.disk.getFolder(ctx, f.key); errors.Is(err, ErrStale) {
+		if _, err := f.dir.disk.getFolder(ctx, f.key); errors.Is(err, ErrStale) || grpcstatus.Code(err) == codes.ResourceExhausted {
 			return err
 		}
 	}
@@ -263,8 +307,10 @@ func (f *Folder) Loaded(ctx context.Context) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.isKnown = true
-	return nil
+	if f.lock == nil {
+		return errClosed
+	}
+	return f.markConfirmed()
 }
 
 func (f *Folder) markComplete() (id string, isKnown bool, err error) {
@@ -284,7 +330,9 @@ func (f *Folder) markComplete() (id string, isKnown bool, err error) {
 		return "", false, fmt.Errorf("load has removed the folder %s, or replaced it with a link or a file; change only its contents", f.Path)
 	}
 	complete := f.record
-	complete.IsComplete = true
+	if !complete.IsComplete {
+		complete.IsComplete, complete.IsUnconfirmed, complete.UsedAt = true, complete.IsHard, time.Now().UTC()
+	}
 	if err := f.dir.write(complete, true); err != nil {
 		return "", false, err
 	}
@@ -294,7 +342,7 @@ func (f *Folder) markComplete() (id string, isKnown bool, err error) {
 
 // syncPath returns when the names that lead to the folder and its record are on the disk.
 func (f *Folder) syncPath() error {
-	return f.dir.disk.syncDirs(f.dir.path(), f.dir.homePath(), f.dir.disk.path)
+	return f.dir.disk.syncDirs(slices.Compact([]string{filepath.Dir(f.dir.folderPath(f.record.ID)), f.dir.path(), f.dir.homePath(), f.dir.disk.path})...)
 }
 
 // LockFile returns the open file that has the folder's lock, or nil after Close. The caller must not close it. Each copy of its
@@ -330,10 +378,9 @@ func (f *Folder) Close() {
 // ReopenFolder locks a folder again for an instance that has outlived the lock's process. It tries at least once, and then
 // until ctx ends. It fails if another instance has had the folder in between, or the folder is gone. It doesn't call the cluster.
 func (d *Disk) ReopenFolder(ctx context.Context, space, key string, fence int64, path string) (*Folder, error) {
-	dir := keyDir{d, filepath.Base(filepath.Dir(filepath.Dir(path))), naming.HashKey(space, key)}
-	id := dir.hash + "-" + filepath.Base(path)
-	if !homePattern.MatchString(dir.home) || !namePattern.MatchString(filepath.Base(path)) || dir.folderPath(id) != path {
-		return nil, fmt.Errorf("%q is not a folder of the key %q on the disk %s", path, key, d.path)
+	dir, id, isFound := d.findRecord(naming.HashKey(space, key), path)
+	if !isFound {
+		return nil, fmt.Errorf("%q is not a folder of the key %q on the disk %s, or was deleted", path, key, d.path)
 	}
 	lock, err := waitForLock(ctx, func() (*fileLock, error) { return dir.tryLock(ctx) }, nil)
 	if err != nil {
@@ -355,15 +402,38 @@ func (d *Disk) ReopenFolder(ctx context.Context, space, key string, fence int64,
 	return &Folder{Path: path, IsNew: !r.IsComplete, dir: dir, key: fenced, lock: lock, record: r}, nil
 }
 
-func (d *Disk) getFolder(ctx context.Context, key *limpetv1.FencedKey) (*limpetv1.GetFolderResponse, error) {
-	response, err := call(ctx, d, d.cfg.Cluster.GetFolder, &limpetv1.GetFolderRequest{Key: key})
+// findRecord searches all homes for the record of the folder at path, among the records of the key with a hash.
+func (d *Disk) findRecord(hash, path string) (dir keyDir, id string, isFound bool) {
+	id = hash + "-" + filepath.Base(path)
+	entries, _ := os.ReadDir(d.path)
+	for _, entry := range entries {
+		dir = keyDir{d, entry.Name(), hash}
+		if homePattern.MatchString(dir.home) && namePattern.MatchString(dir.nameOf(id)) && dir.folderPath(id) == path {
+			if _, err := os.Lstat(dir.recordPath(id)); err == nil {
+				return dir, id, true
+			}
+		}
+	}
+	return dir, id, false
+}
+
+// currentFolder is the cluster's record of a key's folder. isFull is true if the request has reported the disk as full.
+type currentFolder struct {
+	*limpetv1.GetFolderResponse
+
+	isFull bool
+}
+
+func (d *Disk) getFolder(ctx context.Context, key *limpetv1.FencedKey) (currentFolder, error) {
+	space := d.measure(ctx)
+	response, err := call(ctx, d, d.cfg.Cluster.GetFolder, &limpetv1.GetFolderRequest{Key: key, DiskSpace: space})
 	if err != nil {
-		return nil, fmt.Errorf("ask the cluster for the key's folder: %w", err)
+		return currentFolder{}, fmt.Errorf("ask the cluster for the key's folder: %w", err)
 	}
 	if response.GetIsStale() {
-		return nil, ErrStale
+		return currentFolder{}, ErrStale
 	}
-	return response, d.rememberHome(response.GetHome())
+	return currentFolder{response, space.GetShortage() != limpetv1.DiskSpace_NONE}, d.rememberHome(response.GetHome())
 }
 
 func (f *Folder) put(ctx context.Context, change *limpetv1.FolderChange) error {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,6 +20,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -112,7 +116,7 @@ func TestEachKeyHasAFolderOfItsOwn(t *testing.T) {
 	for i, name := range names {
 		path := w.use(name.space, name.key, "", strconv.Itoa(i))
 		paths[strings.ToLower(path)] = true
-		if filepath.Dir(filepath.Dir(path)) != filepath.Join(root, firstHome) {
+		if filepath.Dir(path) != filepath.Join(root, firstHome[:4]) || len(path) != len(root)+18 {
 			t.Errorf("%q: got the path %s", name, path)
 		}
 	}
@@ -130,7 +134,7 @@ func TestRecordChangesOnlyInItsFirstSector(t *testing.T) {
 	latest := time.Date(9999, 12, 31, 23, 59, 59, 999999999, time.FixedZone("", 3600))
 	short, err := record{identity: name}.encode()
 	must(t, err)
-	long, err := record{identity: name, status: status{Fence: math.MaxInt64, UsedAt: latest, SetAsideAt: latest}}.encode()
+	long, err := record{identity: name, status: status{IsUnconfirmed: true, Fence: math.MaxInt64, UsedAt: latest, SetAsideAt: latest}}.encode()
 	must(t, err)
 	if !bytes.Equal(short[statusBytes:], long[statusBytes:]) || !json.Valid(long) || !bytes.Contains(short, []byte(name.Key)) {
 		t.Errorf("got records\n%s%s", short, long)
@@ -139,7 +143,7 @@ func TestRecordChangesOnlyInItsFirstSector(t *testing.T) {
 
 func TestReformattedRecordStaysValid(t *testing.T) {
 	w := newCluster().start(t, t.TempDir())
-	file := w.use(hard, "k", "", "1") + recordSuffix
+	file := w.recordOf(hard, w.use(hard, "k", "", "1"))
 	data, err := os.ReadFile(file)
 	must(t, err)
 	must(t, os.WriteFile(file, bytes.ReplaceAll(data, []byte(","), []byte(",\n        ")), 0o600))
@@ -256,15 +260,15 @@ func TestOlderOrMissingFolderIsNotUsed(t *testing.T) {
 			return w.path, nil
 		},
 		"home removed": func(t *testing.T, w *worker, _, _ string) (string, []string) {
-			must(t, os.RemoveAll(filepath.Join(w.path, firstHome)))
+			must(t, errors.Join(os.RemoveAll(filepath.Join(w.path, firstHome)), os.RemoveAll(shortPathsOf(w.path, firstHome))))
 			return w.path, nil
 		},
-		"record removed": func(t *testing.T, w *worker, _, path string) (string, []string) {
-			must(t, os.Remove(path+recordSuffix))
+		"record removed": func(t *testing.T, w *worker, space, path string) (string, []string) {
+			must(t, os.Remove(w.recordOf(space, path)))
 			return w.path, []string{"1"}
 		},
-		"record emptied": func(t *testing.T, w *worker, _, path string) (string, []string) {
-			must(t, os.Truncate(path+recordSuffix, 0))
+		"record emptied": func(t *testing.T, w *worker, space, path string) (string, []string) {
+			must(t, os.Truncate(w.recordOf(space, path), 0))
 			return w.path, []string{"1"}
 		},
 	} {
@@ -358,7 +362,100 @@ func TestFolderThatTheClusterNeverKnewIsNotUsedWithAnotherFence(t *testing.T) {
 		f.Close()
 		w.use(space, "k", "", "2")
 		wantTexts(t, w.path, "1", "2")
+		w.sweep()
+		wantTexts(t, w.path, map[string][]string{soft: {"1", "2"}, hard: {"2"}}[space]...)
 	})
+}
+
+func TestHardFolderThatTheClusterHasRefusedIsDiscarded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster()
+		w := c.start(t, t.TempDir())
+		load := func(key string, hook *func(string) error, failure func(string) error) {
+			f := w.open(hard, key)
+			defer f.Close()
+			writeText(t, f.Path, key)
+			*hook = failure
+			if f.Loaded(t.Context()) == nil {
+				t.Fatalf("%s: got no error", key)
+			}
+			*hook = nil
+		}
+		load("over the quota", &c.before, func(string) error { return grpcstatus.Error(codes.ResourceExhausted, "no room") })
+		load("refused", &c.before, failing("CREATE"))
+		load("answer lost", &c.after, failing("CREATE"))
+		load("adopted", &c.before, failing("CREATE"))
+		f, err := w.OpenFolder(t.Context(), hard, "adopted", c.lastFence)
+		must(t, err)
+		f.Close()
+		w.use(hard, "used", "", "used")
+		c.forget(hard, "adopted")
+		c.forget(hard, "used")
+		time.Sleep(unconfirmedLifetime - time.Second)
+		w.sweep()
+		wantTexts(t, w.path, "refused", "answer lost", "adopted", "used")
+		time.Sleep(time.Second)
+		w.sweep()
+		wantTexts(t, w.path, "answer lost", "adopted", "used")
+		w.use(hard, "answer lost", "answer lost", "again")
+	})
+}
+
+func TestFolderWithALongPathKeepsIt(t *testing.T) {
+	forBothClasses(t, func(t *testing.T, space string) {
+		c := newCluster()
+		w := c.start(t, t.TempDir())
+		c.needsLongPath = true
+		first := w.use(space, "k", "", "1")
+		c.needsLongPath = false
+		f := w.open(space, "k")
+		w.Kill()
+		w = c.start(t, w.path)
+		f, err := w.ReopenFolder(t.Context(), space, "k", c.lastFence, f.Path)
+		must(t, err)
+		wantText(t, f, "1")
+		f.Close()
+		if f.Path != first || filepath.Dir(first) != w.keyDirOf(space, "k") || len(first) != len(w.path)+95 {
+			t.Errorf("got the paths %s and %s", first, f.Path)
+		}
+		c.deleteKey(space, "k")
+		w.sweep()
+		wantNoKeys(t, w.path)
+	})
+}
+
+func TestNameOfAnotherFolderIsNotUsed(t *testing.T) {
+	c, root := newCluster(), t.TempDir()
+	for i, home := range []string{firstHome, firstHome, secondHome} {
+		c.home = home
+		w := c.start(t, root, func(cfg *Config) { cfg.Random = rand.NewChaCha8([32]byte{}) })
+		w.use(hard, strconv.Itoa(i), "", strconv.Itoa(i))
+	}
+	wantTexts(t, root, "0", "1", "2")
+}
+
+func TestEmptiedDiskKeepsItsIDWithoutALoad(t *testing.T) {
+	c, root := newCluster(), t.TempDir()
+	w := c.start(t, root)
+	must(t, os.Remove(filepath.Join(root, idFileName)))
+	w.sweep()
+	if got := c.start(t, root).ID(); got != w.ID() {
+		t.Errorf("got the ID %s, want %s", got, w.ID())
+	}
+}
+
+func TestReplacedDiskGetsNoFolders(t *testing.T) {
+	c, root := newCluster(), t.TempDir()
+	w := c.start(t, root)
+	w.use(hard, "first", "", "1")
+	must(t, os.RemoveAll(root))
+	c.start(t, root).use(hard, "second", "", "2")
+	for _, w := range []*worker{w, c.start(t, root, func(cfg *Config) { cfg.ID = w.ID() })} {
+		_, err := w.tryOpen(hard, "k")
+		if wantError(t, err, errOtherID); c.shortage != limpetv1.DiskSpace_REPLACED {
+			t.Errorf("got the shortage %v", c.shortage)
+		}
+	}
 }
 
 func TestHardFolderIsDiscardedIfItsKeyLeavesDuringTheFirstLoad(t *testing.T) {
@@ -399,8 +496,9 @@ func TestOpenFollowsANewHome(t *testing.T) {
 	w.use(hard, "k", "", "1")
 	first := c.folders
 	c.home, c.folders = secondHome, map[keyName]storedFolder{}
-	if path := w.use(hard, "k", "", "2"); !strings.Contains(path, secondHome) {
-		t.Errorf("got the path %s", path)
+	path := w.use(hard, "k", "", "2")
+	if dir, _, _ := w.findRecord(naming.HashKey(hard, "k"), path); dir.home != secondHome {
+		t.Errorf("the folder %s has its record in the home %s", path, dir.home)
 	}
 	c.home, c.folders = firstHome, first
 	w.use(hard, "k", "1", "3")
@@ -451,7 +549,7 @@ func TestKillBetweenAnyTwoStepsOfALoad(t *testing.T) {
 					if f, err := w.tryOpen(space, "k"); err == nil {
 						wantText(t, f, want)
 						writeText(t, f.Path, "loaded")
-						if f.Loaded(t.Context()) == nil {
+						if f.Loaded(t.Context()) == nil || c.folders[keyName{space, "k"}].id == f.record.ID {
 							want = "loaded"
 						}
 						f.Close()

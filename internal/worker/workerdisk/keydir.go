@@ -22,14 +22,17 @@ import (
 const (
 	lockName     = "lock"
 	recordSuffix = ".json"
-	randomBytes  = 8
+	// shortNameDigits works where names ignore case. longNameBytes is the length of a name with a long path.
+	shortNameDigits = "0123456789abcdefghjkmnpqrstvwxyz"
+	longNameBytes   = 16
+	homePrefixBytes = 4
 	// statusBytes is the space for the changing fields at the start of a record. It lies within the first sector.
 	statusBytes = 192
 )
 
 var (
 	hashPattern = regexp.MustCompile(`^[0-9a-f]{40}$`)
-	namePattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
+	namePattern = regexp.MustCompile(`^([0-9a-f]{16}|[0-9a-z]{12})$`)
 )
 
 // record describes one folder. Later releases must be able to read it.
@@ -47,6 +50,8 @@ type status struct {
 	// IsComplete is true after the folder's first load has returned.
 	IsComplete bool `json:"complete"`
 	IsHard     bool `json:"hard"`
+	// IsUnconfirmed is true for a complete HARD folder until the cluster has confirmed its CREATE. No method has used it yet.
+	IsUnconfirmed bool `json:"unconfirmed,omitzero"`
 	// Fence is the key's fence at the latest load.
 	Fence  int64     `json:"fence"`
 	UsedAt time.Time `json:"used_at"`
@@ -94,29 +99,80 @@ func (k keyDir) path() string { return filepath.Join(k.homePath(), k.hash) }
 
 func (k keyDir) lockPath() string { return filepath.Join(k.path(), lockName) }
 
+// longPath returns the path of a folder of release 0.4.0, or of the link to a folder with a short path.
+func (k keyDir) longPath(id string) string { return filepath.Join(k.path(), k.nameOf(id)) }
+
+func (k keyDir) recordPath(id string) string { return k.longPath(id) + recordSuffix }
+
 func (k keyDir) folderPath(id string) string {
-	return filepath.Join(k.path(), strings.TrimPrefix(id, k.hash+"-"))
+	if naming.HasShortPath(id) {
+		return filepath.Join(shortPathsOf(k.disk.path, k.home), k.nameOf(id))
+	}
+	return k.longPath(id)
+}
+
+func (k keyDir) nameOf(id string) string { return strings.TrimPrefix(id, k.hash+"-") }
+
+// shortPathsOf returns the directory of a home's folders with short paths. Several homes can have the same one.
+func shortPathsOf(disk, home string) string { return filepath.Join(disk, home[:homePrefixBytes]) }
+
+// newID returns the ID for a new folder.
+func (k keyDir) newID(needsLongPath bool) (string, error) {
+	digits, size := shortNameDigits, naming.ShortFolderNameBytes
+	if needsLongPath {
+		digits, size = hexDigits, longNameBytes
+	}
+	for {
+		name, err := k.disk.randomName(digits, size)
+		id := k.hash + "-" + name
+		if _, missing := os.Lstat(k.folderPath(id)); err != nil || missing != nil { // a record must never lead to another key's folder
+			return id, err
+		}
+	}
+}
+
+// createDirectory creates the directory of a folder that has its record.
+func (k keyDir) createDirectory(id string) error {
+	return k.disk.change(func() error {
+		path := k.folderPath(id)
+		if naming.HasShortPath(id) {
+			if err := ensureDirectory(filepath.Dir(path)); err != nil {
+				return err
+			}
+			target, _ := filepath.Rel(k.path(), path) // both are absolute
+			_ = os.Symlink(target, k.longPath(id))    // Windows allows links only to some users
+		}
+		return os.Mkdir(path, directoryMode)
+	})
 }
 
 // tryLock takes the key's lock, and creates the directory if necessary. It returns errLocked if the lock is taken.
 func (k keyDir) tryLock(ctx context.Context) (*fileLock, error) {
-	err := k.disk.change(func() error { return os.Mkdir(k.path(), directoryMode) })
+	err := k.disk.change(func() error { return ensureDirectory(k.path()) })
 	if errors.Is(err, fs.ErrNotExist) {
 		if err = k.disk.createHome(ctx, k.home); err == nil {
-			err = k.disk.change(func() error { return os.Mkdir(k.path(), directoryMode) })
+			err = k.disk.change(func() error { return ensureDirectory(k.path()) })
 		}
 	}
-	if err != nil && !errors.Is(err, fs.ErrExist) {
+	if err != nil {
 		return nil, err
-	}
-	if info, err := os.Lstat(k.path()); err == nil && !info.IsDir() {
-		return nil, fmt.Errorf("%s is a link or a file, but must be a directory", k.path())
 	}
 	lock, err := k.disk.tryLock(k.lockPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errLocked // the lock's holder has just removed the empty directory
 	}
 	return lock, err
+}
+
+// ensureDirectory creates a directory, unless it exists. It accepts no link to one.
+func ensureDirectory(path string) error {
+	if err := os.Mkdir(path, directoryMode); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if info, err := os.Lstat(path); err == nil && !info.IsDir() {
+		return fmt.Errorf("%s is a link or a file, but must be a directory", path)
+	}
+	return nil
 }
 
 // unlock releases the key's lock. If the key has no folder, it also removes the directory.
@@ -160,7 +216,7 @@ func (k keyDir) readAll() ([]record, error) {
 
 // read returns the record of a folder. An error of the disk is returned as such, because it doesn't prove any damage.
 func (k keyDir) read(id string) (record, error) {
-	data, err := os.ReadFile(k.folderPath(id) + recordSuffix)
+	data, err := os.ReadFile(k.recordPath(id))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return record{}, err
 	}
@@ -181,8 +237,8 @@ func (k keyDir) write(r record, isDurable bool) error {
 	if err != nil {
 		return err
 	}
-	return k.disk.change(func() (err error) {
-		file, err := os.OpenFile(k.folderPath(r.ID)+recordSuffix, os.O_WRONLY|os.O_CREATE, 0o600)
+	return k.disk.changeWithReserve(func() (err error) {
+		file, err := os.OpenFile(k.recordPath(r.ID), os.O_WRONLY|os.O_CREATE, 0o600)
 		if err != nil {
 			return err
 		}
@@ -201,9 +257,18 @@ func (k keyDir) write(r record, isDurable bool) error {
 	})
 }
 
+// statFolder describes a folder. A folder is missing if its parent is a link, which could lead out of the disk.
+func (k keyDir) statFolder(id string) (fs.FileInfo, error) {
+	path := k.folderPath(id)
+	if parent, err := os.Lstat(filepath.Dir(path)); err == nil && !parent.IsDir() {
+		return nil, &fs.PathError{Op: "lstat", Path: path, Err: fs.ErrNotExist}
+	}
+	return os.Lstat(path)
+}
+
 // hasDirectory reports whether the directory of a folder exists. A link doesn't count.
 func (k keyDir) hasDirectory(id string) (bool, error) {
-	info, err := os.Lstat(k.folderPath(id))
+	info, err := k.statFolder(id)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
@@ -228,8 +293,8 @@ func (k keyDir) setAside(r record) error {
 // slow deletion of the files then needs no lock. The caller must have the lock, unless the folder is set aside.
 func (k keyDir) moveToTrash(id string) error {
 	path, trash := k.folderPath(id), filepath.Join(k.homePath(), trashName)
-	err := k.disk.change(func() error {
-		info, err := os.Lstat(path)
+	err := k.disk.changeWithReserve(func() error {
+		info, err := k.statFolder(id)
 		if err != nil {
 			return err
 		}
@@ -242,15 +307,31 @@ func (k keyDir) moveToTrash(id string) error {
 		if err := os.Rename(path, filepath.Join(trash, id)); err != nil {
 			return err
 		}
-		return k.disk.syncDirs(k.path())
+		return k.disk.syncDirs(filepath.Dir(path))
 	})
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		err = k.disk.change(func() error { return os.Remove(path + recordSuffix) })
+	switch {
+	case isOutOfSpace(err): // even a new name needs space. Without its record, half a folder counts as damaged, and is never used.
+		return k.disk.change(func() error {
+			if err := removeIfExists(k.recordPath(id)); err != nil {
+				return err
+			}
+			_ = k.disk.syncDirs(k.path()) // it can need space too
+			if err := RemoveTree(path); err != nil {
+				return err
+			}
+			return removeIfExists(k.longPath(id))
+		})
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return err
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+	return k.disk.change(func() error { return errors.Join(removeIfExists(k.longPath(id)), removeIfExists(k.recordPath(id))) })
+}
+
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	return err
+	return nil
 }
 
 // isHard reports whether a folder was HARD at its latest load, or its class is HARD in this worker.

@@ -34,7 +34,7 @@ type fileLock struct {
 // tryLock locks the file at path, and creates it if necessary. It returns errLocked if the lock is taken.
 func (d *Disk) tryLock(path string) (*fileLock, error) {
 	var lock *fileLock
-	err := d.change(func() error {
+	err := d.changeWithReserve(func() error {
 		file, err := lockFile(path)
 		if err != nil {
 			return err

@@ -1,6 +1,7 @@
 package workerdisk
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -17,15 +18,19 @@ func restrictHomes(disk string) error {
 	}
 	entries, err := os.ReadDir(disk)
 	for _, e := range entries {
-		if err != nil || !e.IsDir() || !homePattern.MatchString(e.Name()) {
-			continue
-		}
-		if info, gone := e.Info(); gone == nil && info.Mode().Perm()&files.OtherUsers != 0 {
-			const depthOfFolders = 2
-			err = restrictDirectories(filepath.Join(disk, e.Name()), depthOfFolders)
+		if err == nil && e.IsDir() && homePattern.MatchString(e.Name()) {
+			const depthOfLongPaths = 2
+			err = errors.Join(restrictIfOpen(filepath.Join(disk, e.Name()), depthOfLongPaths), restrictIfOpen(shortPathsOf(disk, e.Name()), 1))
 		}
 	}
 	return err
+}
+
+func restrictIfOpen(dir string, depth int) error {
+	if info, gone := os.Lstat(dir); gone == nil && info.IsDir() && info.Mode().Perm()&files.OtherUsers != 0 {
+		return restrictDirectories(dir, depth)
+	}
+	return nil
 }
 
 // restrictDirectories restricts dir last, so that the next start continues after an interruption.

@@ -5,6 +5,7 @@ package workerdisk
 import (
 	"errors"
 	"io/fs"
+	"math"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -52,13 +53,21 @@ func removeLockFile(file *os.File) {
 	unlockFile(file)
 }
 
-func freeBytes(path string) (uint64, error) {
+// usageOf returns no figures after an error. Some network and user-space file systems report none either.
+func usageOf(path string) Usage {
 	var stat unix.Statfs_t
-	if err := unix.Statfs(path, &stat); err != nil {
-		return 0, &fs.PathError{Op: "statfs", Path: path, Err: err}
+	if unix.Statfs(path, &stat) != nil {
+		return Usage{}
 	}
-	if stat.Blocks == 0 { // some network and user-space file systems report no size
-		return 0, errors.ErrUnsupported
-	}
-	return uint64(stat.Bavail) * uint64(stat.Bsize), nil //nolint:unconvert // the types differ between systems
+	// Some file systems report the highest possible number for "no limit".
+	count := func(n, unit uint64) int64 { return int64(min(n, math.MaxInt64/max(unit, 1)) * unit) } //nolint:gosec // it is limited
+	block := blockBytes(&stat)
+	//nolint:unconvert // the types differ between systems
+	return Usage{count(uint64(stat.Bavail), block), count(stat.Blocks, block), count(uint64(stat.Ffree), 1), count(stat.Files, 1)}
+}
+
+func isOutOfSpace(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+
+func isUnwritable(err error) bool {
+	return errors.Is(err, unix.EROFS) || errors.Is(err, unix.EIO) || errors.Is(err, fs.ErrPermission)
 }

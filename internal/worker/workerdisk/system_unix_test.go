@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/limpet-dev/limpet/internal/text/naming"
 	"golang.org/x/sys/unix"
 )
 
@@ -16,8 +17,11 @@ func TestDeletingFollowsNoLink(t *testing.T) {
 	for name, linkPath := range map[string]func(folder string) string{
 		"in the folder":       func(folder string) string { return filepath.Join(folder, "link") },
 		"the folder":          func(folder string) string { return folder },
-		"the key's directory": filepath.Dir,
-		"the trash":           func(folder string) string { return filepath.Join(folder, "..", "..", trashName) },
+		"the folder's parent": filepath.Dir,
+		"the key's directory": func(folder string) string {
+			return filepath.Join(folder, "..", "..", firstHome, naming.HashKey(hard, "k"))
+		},
+		"the trash": func(folder string) string { return filepath.Join(folder, "..", "..", firstHome, trashName) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, outside := newCluster(), t.TempDir()
@@ -81,9 +85,9 @@ func TestChildProcessDoesNotInheritTheLock(t *testing.T) {
 	must(t, child.Wait())
 }
 
-func TestFreeBytes(t *testing.T) {
-	if free, err := freeBytes(t.TempDir()); free == 0 || err != nil {
-		t.Errorf("got %d free bytes, and error %v", free, err)
+func TestUsage(t *testing.T) {
+	if got := usageOf(t.TempDir()); got.FreeBytes == 0 || got.TotalBytes < got.FreeBytes {
+		t.Errorf("got %+v", got)
 	}
 }
 

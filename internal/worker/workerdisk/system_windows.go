@@ -33,12 +33,18 @@ func removeLockFile(file *os.File) {
 	_ = os.Remove(file.Name())
 }
 
-func freeBytes(path string) (uint64, error) {
-	name, err := windows.UTF16PtrFromString(path)
-	if err != nil {
-		return 0, err
+// usageOf returns no figures after an error.
+func usageOf(path string) Usage {
+	var free, total uint64
+	if name, err := windows.UTF16PtrFromString(path); err != nil || windows.GetDiskFreeSpaceEx(name, &free, &total, nil) != nil {
+		return Usage{}
 	}
-	var free uint64
-	err = windows.GetDiskFreeSpaceEx(name, &free, nil, nil)
-	return free, err
+	return Usage{FreeBytes: int64(free), TotalBytes: int64(total)}
 }
+
+func isOutOfSpace(err error) bool {
+	return errors.Is(err, windows.ERROR_DISK_FULL) || errors.Is(err, windows.ERROR_HANDLE_DISK_FULL) || errors.Is(err, windows.ERROR_DISK_QUOTA_EXCEEDED)
+}
+
+// isUnwritable leaves out denied access, which Windows also reports for a file that another process is deleting.
+func isUnwritable(err error) bool { return errors.Is(err, windows.ERROR_WRITE_PROTECT) }

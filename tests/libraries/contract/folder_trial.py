@@ -81,7 +81,7 @@ class Machine:
         After the block, it waits for the end of this sweep. It yields an empty directory with the last possible name of
         a key, which only a sweep removes. The worker then empties its trash only after the rest of the sweep.
         """
-        home = folder.parents[1]
+        home = next(self.disk.glob(f"{folder.parent.name}*-*"))
         (last := home / ("f" * 40)).mkdir()
         replace_companion(self.worker)
         yield last
@@ -372,7 +372,7 @@ def test_each_key_has_its_own_folder_until_it_is_deleted(trial: Trial, machine: 
     keys = [(cls, text) for cls in (Hard, Soft) for text in ("../x", "a/b", "A", "a")]
     folders = trial.visit_all(keys)
     assert len({str(path).lower() for path in folders.values()}) == len(keys)
-    assert len({path.resolve().parents[1] for path in trial.folders.values()}) == 1
+    assert len({path.resolve().parent for path in trial.folders.values()}) == 1
     for key in keys:
         trial.run("key", "delete", name_of(key), "--yes")
     wait_until(lambda: not any(map(Path.exists, folders.values())), "the deleted folders were gone")
