@@ -27,7 +27,7 @@ func newCheck(c *client) *cobra.Command {
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
-		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\ncalls and tasks that wait long, keys that can't be saved,\nschedules that can't start runs, timers that are late, keep failing or have no worker,\nstored keys that are nearly full or whose class has no worker, damaged files, failing erasures and backups, stored state\nwithout a recent backup, and sticky keys that a node of an older release has ignored.\n\nA disk that makes calls fail is critical, whatever --disk-critical is.\n\n" +
+		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\nfull disks of workers, calls and tasks that wait long, keys that can't be saved,\nschedules that can't start runs, timers that are late, keep failing or have no worker,\nstored keys that are nearly full or whose class has no worker, damaged files, failing erasures and backups, stored state\nwithout a recent backup, and sticky keys that a node of an older release has ignored.\n\nA node's disk that makes calls fail is critical, whatever --disk-critical is.\n\n" +
 			"On a terminal, each problem has its own line.\n\n" +
 			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
@@ -199,7 +199,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 			silent = append(silent, n.GetName())
 		}
 	}
-	out = slices.Concat(out, checkStorage(st), checkDisks(st, limits))
+	out = slices.Concat(out, checkStorage(st), checkDisks(st, limits), checkWorkerDisks(st))
 	voters := len(silent) + len(answering)
 	switch quorum := voters/2 + 1; {
 	case abstaining > 0 && voters-abstaining < quorum:

@@ -29,24 +29,29 @@ func newDisk(c *client) *cobra.Command {
 func newListDisks(c *client) *cobra.Command {
 	req := &limpetv1.ListDisksRequest{Limit: 50}
 	l := list[*limpetv1.DiskInfo]{
-		short: "List disks, with their workers and their numbers of keys", limit: &req.Limit,
+		short: "List disks, with their workers, their numbers of keys and their free space", limit: &req.Limit,
 		long: `List the disks on which workers keep the folders of keys. A disk's ID is in the file disk-id in its directory.
 
 A disk is lost while it has no worker. WORKERS then shows its last worker in brackets, and LOST the time since that worker's
 end. Calls of its HARD keys wait until a worker starts with this disk. Its SOFT keys get new folders on other disks.
+
+A disk is full if it has few free bytes or inodes, has reached a quota, or refuses writes. New folders then go to other
+disks. FREE can be a minute old, or differ by a tenth.
+
 -o wide adds DELETED, the number of folders of deleted keys that a worker has yet to remove.`,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.DiskInfo, string, error) {
 			res, err := a.ListDisks(ctx, req)
 			return res.GetDisks(), moreNote(res.GetMore(), "disks"), err
 		},
 		emptyText: "no disks found; a disk appears when a worker starts with a class that has a folder",
-		header:    "DISK STATUS WORKERS HARD-KEYS SOFT-KEYS +DELETED LOST",
+		header:    "DISK STATUS WORKERS HARD-KEYS SOFT-KEYS FREE +DELETED LOST",
 		row: func(d *limpetv1.DiskInfo) []string {
 			workers, lost := nameWorkersOfDisk(d, ","), "-"
 			if d.GetWorkerCount() == 0 {
 				workers, lost = "("+orDash(d.GetLastWorker())+")", formatAge(d.GetLostMs())
 			}
-			return []string{d.GetId(), d.GetStatus(), workers, fmt.Sprint(d.GetHardKeys()), fmt.Sprint(d.GetSoftKeys()), fmt.Sprint(d.GetDeletedFolders()), lost}
+			free, _ := describeSpace(d.GetSpace())
+			return []string{d.GetId(), d.GetStatus(), workers, fmt.Sprint(d.GetHardKeys()), fmt.Sprint(d.GetSoftKeys()), free, fmt.Sprint(d.GetDeletedFolders()), lost}
 		},
 	}
 	return l.command(c)
@@ -137,6 +142,46 @@ func nameWorkersOfDisk(d *limpetv1.DiskInfo, separator string) string {
 	return strings.Join(names, separator)
 }
 
+// describeSpace returns a few words about the free space of a disk, and the remedy if the disk is full. x can be nil.
+func describeSpace(x *limpetv1.DiskSpace) (free, remedy string) {
+	const deletion = "delete files in its folders, or keys with `limpet key delete`"
+	free = "-"
+	if x.GetTotalBytes() > 0 {
+		free = formatBytes(x.GetFreeBytes()) + " of " + formatBytes(x.GetTotalBytes())
+	}
+	switch x.GetShortage() {
+	case limpetv1.DiskSpace_BYTES:
+		return free, "enlarge it, or " + deletion
+	case limpetv1.DiskSpace_INODES:
+		return "too few inodes", deletion
+	case limpetv1.DiskSpace_QUOTA:
+		return "quota reached", "raise the quota, or " + deletion
+	case limpetv1.DiskSpace_UNWRITABLE:
+		return "not writable", "repair its file system or its permissions; the worker's log has the error"
+	case limpetv1.DiskSpace_REPLACED:
+		return "replaced by another disk", "restart its workers"
+	case limpetv1.DiskSpace_NONE:
+	}
+	return free, ""
+}
+
+// checkWorkerDisks returns a finding for each full disk of workers. It is never critical, because the cluster serves other keys.
+func checkWorkerDisks(st *limpetv1.GetClusterStatusResponse) (out []finding) {
+	for _, full := range st.GetFullDisks() {
+		d := full.GetDisk()
+		free, remedy := describeSpace(d.GetSpace())
+		if d.GetSpace().GetShortage() == limpetv1.DiskSpace_BYTES {
+			free += " free"
+		}
+		out = append(out, finding{gradeWarning, fmt.Sprintf("the disk %s of %s (tenant %s) is full (%s), so new folders avoid it, and writes of its %s can fail; %s",
+			d.GetId(), nameWorkersOfDisk(d, ", "), full.GetTenant(), free, countKeysOfDisk(d), remedy)})
+	}
+	if more := int(st.GetFullDiskCount()) - len(out); more > 0 {
+		out = append(out, finding{gradeWarning, fmt.Sprintf("%d more disk(s) of workers are full; see `limpet disk list`", more)})
+	}
+	return out
+}
+
 // describeDisk returns the ID of a disk with its workers, or with the time since it has none. It returns "" for nil.
 func describeDisk(d *limpetv1.DiskInfo) string {
 	switch {
@@ -144,6 +189,8 @@ func describeDisk(d *limpetv1.DiskInfo) string {
 		return ""
 	case d.GetWorkerCount() == 0:
 		return fmt.Sprintf("%s, without a worker for %s; the last was %s", d.GetId(), formatAge(d.GetLostMs()), orDash(d.GetLastWorker()))
+	case d.GetSpace().GetShortage() != limpetv1.DiskSpace_NONE:
+		return d.GetId() + ", full, used by " + nameWorkersOfDisk(d, ", ")
 	}
 	return d.GetId() + ", used by " + nameWorkersOfDisk(d, ", ")
 }

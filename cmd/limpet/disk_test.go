@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -118,4 +119,24 @@ func TestOperatorsSeeAndForgetDisks(t *testing.T) {
 	want(exitOK, "disk forget", "", "audit")
 	want(exitOK, "", "", "call", "repo/c", "pull")
 	want(exitOK, "aa-12, used by two", "", "key", "get", "repo/c")
+}
+
+func TestCheckNamesEachShortageOfAWorkersDisk(t *testing.T) {
+	t.Parallel()
+	texts := map[string]bool{}
+	for number := range limpetv1.DiskSpace_Shortage_name {
+		space := &limpetv1.DiskSpace{FreeBytes: 1, TotalBytes: 100, Shortage: limpetv1.DiskSpace_Shortage(number)}
+		if space.GetShortage() == limpetv1.DiskSpace_NONE {
+			continue
+		}
+		full := &limpetv1.FullDisk{Tenant: "shop", Disk: &limpetv1.DiskInfo{Id: "aa-1", Workers: []string{"one"}, WorkerCount: 1, Space: space}}
+		found, _ := findClusterProblems(&limpetv1.GetClusterStatusResponse{
+			Leader: "n", Nodes: []*limpetv1.NodeInfo{{Name: "n", Voter: true}}, FullDisks: []*limpetv1.FullDisk{full}, FullDiskCount: 3,
+		}, thresholds{})
+		_, remedy := describeSpace(space)
+		if len(found) != 2 || found[0].Grade != gradeWarning || remedy == "" || !strings.Contains(found[0].Text, "aa-1") || texts[found[0].Text] {
+			t.Fatalf("%v: got %v, want a warning of its own with a remedy, and one about the other disks", space.GetShortage(), found)
+		}
+		texts[found[0].Text] = true
+	}
 }

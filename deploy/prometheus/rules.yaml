@@ -196,6 +196,14 @@ groups:
         annotations:
           summary: "{{ $value }} keys have their HARD folder on a disk without a worker"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetworkerdisklost
+      - alert: LimpetWorkerDiskFull
+        # The deletion of SOFT folders often makes room within a minute.
+        expr: max by (job) (limpet_full_worker_disks) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} disks of workers have no room for new folders"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/cluster/troubleshooting.md#limpetworkerdiskfull
       - alert: LimpetNobodyCanTakeIt
         expr: max by (job, workflow, reason) (limpet_queue_depth{reason=~"NO_WORKER_.*|AFFINITY_UNMET|SLOT_COST_TOO_BIG|PIN_AFFINITY_CONFLICT"}) > 0
         for: 3m

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -68,7 +69,7 @@ func (w *diskWorker) put(key *limpetv1.FencedKey, change *limpetv1.FolderChange)
 
 func (w *diskWorker) getFolder(key *limpetv1.FencedKey) *limpetv1.GetFolderResponse {
 	w.t.Helper()
-	res, err := w.member.GetFolder(w.t.Context(), &limpetv1.GetFolderRequest{WorkerId: string(w.id), Key: key})
+	res, err := w.member.GetFolder(w.t.Context(), &limpetv1.GetFolderRequest{WorkerId: string(w.id), Key: key, DiskSpace: &limpetv1.DiskSpace{}})
 	must(w.t)(res, err)
 	return res
 }
@@ -92,7 +93,7 @@ func (w *diskWorker) createFolders(keys ...string) {
 }
 
 func (w *diskWorker) checkFolders(ctx context.Context, home string, removed []string, keys ...string) (*limpetv1.CheckFoldersResponse, error) {
-	request := &limpetv1.CheckFoldersRequest{WorkerId: string(w.id), Home: home, Removed: removed}
+	request := &limpetv1.CheckFoldersRequest{WorkerId: string(w.id), Home: home, Removed: removed, DiskSpace: &limpetv1.DiskSpace{}}
 	for _, key := range keys {
 		name, _, _ := strings.Cut(key, "-") // a-old is another folder of the key a
 		request.Folders = append(request.Folders, &limpetv1.LocalFolder{Space: "chat", Key: name, FolderId: "f-" + key})
@@ -151,6 +152,8 @@ func TestAWorkerLearnsWhichFoldersOfItsDiskAreNeeded(t *testing.T) {
 		must(t)(c.admin.DeleteStoredKeys(c.ctx, &limpetv1.DeleteStoredKeysRequest{Space: "chat", Keys: []string{"deleted"}}))
 		c.cluster.Park(t, "chat/parked")
 		keys, deleted := []string{"a", "a-old", "parked", "deleted", "unknown"}, []string{"f-deleted"}
+		w.report(&limpetv1.DiskSpace{}) // the first measurement is news
+		other.report(&limpetv1.DiskSpace{})
 		for _, step := range []struct {
 			what                        string
 			w                           *diskWorker
@@ -187,7 +190,7 @@ func TestAWorkerLearnsWhichFoldersOfItsDiskAreNeeded(t *testing.T) {
 
 		damaged := &class.Service{Cluster: &call.Cluster{Backend: damagedNode{c.cluster.Nodes[0]}}}
 		ctx := auth.WithClaims(t.Context(), &auth.Claims{Tenant: c.cluster.Tenant, TokenID: c.cluster.View().MustWorker(w.id).Token})
-		request := &limpetv1.CheckFoldersRequest{WorkerId: string(w.id), Home: home}
+		request := &limpetv1.CheckFoldersRequest{WorkerId: string(w.id), Home: home, DiskSpace: &limpetv1.DiskSpace{}}
 		must(t)(damaged.CheckFolders(ctx, request))
 		request.Folders = []*limpetv1.LocalFolder{{Space: "chat", Key: "parked", FolderId: "f-parked"}}
 		transporttest.WantError(t, errorOf(damaged.CheckFolders(ctx, request)), transporttest.Unavailable(state.ErrWrongValues))
@@ -316,6 +319,119 @@ func TestAdviceForKeysThatWaitForTheirDisk(t *testing.T) {
 		page, err := metrics.Tenant(c.cluster.View(), c.cluster.Tenant, c.cluster.Wall())
 		must(t)(page, err)
 		wantParts(t, page, "\nlimpet_hard_keys_on_lost_disks 3\n")
+	})
+}
+
+// report sends a measurement of the worker's disk, or none like a worker of release 0.4.0.
+func (w *diskWorker) report(space *limpetv1.DiskSpace) *limpetv1.CheckFoldersResponse {
+	w.t.Helper()
+	res, err := w.member.CheckFolders(w.t.Context(), &limpetv1.CheckFoldersRequest{WorkerId: string(w.id), DiskSpace: space})
+	must(w.t)(res, err)
+	return res
+}
+
+func TestFullDiskIsShown(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addDiskWorker("one", "disk-a", hardFolder())
+		for status, space := range map[string]*limpetv1.DiskSpace{
+			"live": {FreeBytes: 50, TotalBytes: 100}, "full": {FreeBytes: 1, TotalBytes: 100, Shortage: limpetv1.DiskSpace_BYTES},
+		} {
+			w.report(space)
+			seq := c.cluster.View().Seq()
+			if w.report(&limpetv1.DiskSpace{FreeBytes: 2, TotalBytes: 100, Shortage: space.GetShortage()}); c.cluster.View().Seq() != seq {
+				t.Error("a report without news has changed the state")
+			}
+			list, err := c.admin.ListDisks(c.ctx, &limpetv1.ListDisksRequest{})
+			must(t)(list, err)
+			want, full := &limpetv1.DiskInfo{Id: "disk-a", Status: status, Workers: []string{"one"}, WorkerCount: 1, Space: space}, []*limpetv1.FullDisk{}
+			wantMessages(t, status, list.GetDisks(), want)
+			if status == "full" {
+				full = append(full, &limpetv1.FullDisk{Tenant: "default", Disk: want})
+			}
+			wantMessages(t, status, c.check().GetFullDisks(), full...)
+			page, err := metrics.Tenant(c.cluster.View(), c.cluster.Tenant, c.cluster.Wall())
+			must(t)(page, err)
+			wantParts(t, page, fmt.Sprintf("\nlimpet_full_worker_disks %d\n", len(full)))
+		}
+		for field, bad := range map[string]*limpetv1.DiskSpace{"free_bytes": {FreeBytes: -1}, "total_bytes": {TotalBytes: -1}, "shortage": {Shortage: 99}} {
+			_, err := w.member.CheckFolders(t.Context(), &limpetv1.CheckFoldersRequest{WorkerId: string(w.id), DiskSpace: bad})
+			wantParts(t, fmt.Sprint(err), "InvalidArgument", "disk_space."+field)
+		}
+	})
+}
+
+func TestWorkerOfRelease040NeverMeetsAShortPath(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		const short = "0123456789ab"
+		c := newServedClass(t)
+		w := c.addDiskWorker("one", "disk-a", hardFolder())
+		_, key := w.begin("a")
+		needsLongPath := func() bool {
+			res, err := w.member.GetFolder(t.Context(), &limpetv1.GetFolderRequest{WorkerId: string(w.id), Key: key, DiskSpace: &limpetv1.DiskSpace{}})
+			must(t)(res, err)
+			return res.GetNeedsLongPath()
+		}
+		c.addDiskWorker("elsewhere", "disk-b", hardFolder()).report(nil)
+		old := c.addDiskWorker("old", "disk-a", hardFolder())
+		before := needsLongPath()
+		if old.report(nil); before || !needsLongPath() {
+			t.Errorf("a long path is needed without the old worker (%t), or isn't needed with it", before)
+		}
+		w.put(key, creationOf(short))
+		_, err := w.member.GetFolder(t.Context(), &limpetv1.GetFolderRequest{WorkerId: string(w.id), Key: key})
+		wantParts(t, fmt.Sprint(err), "FailedPrecondition", "upgrade")
+		must(t)(c.admin.DeleteStoredKeys(c.ctx, &limpetv1.DeleteStoredKeysRequest{Space: "chat", Keys: []string{"a"}}))
+		if forOld, forNew := old.report(nil).GetDeleted(), w.report(&limpetv1.DiskSpace{}).GetDeleted(); len(forOld) != 0 || len(forNew) != 1 {
+			t.Errorf("got the deleted folders %v for the old worker, and %v for the new one", forOld, forNew)
+		}
+	})
+}
+
+func TestTenantAtItsQuotaFillsNoFolder(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addDiskWorker("one", "disk-a", hardFolder())
+		w.createFolders("old")
+		must(t)(c.admin.SetTenant(c.ctx, &limpetv1.SetTenantRequest{Tenant: "default", Limits: &limpetv1.TenantLimits{StoredBytes: new(int64(1))}}))
+		_, old := w.begin("old")
+		w.getFolder(old)
+		_, key := w.begin("new")
+		_, err := w.member.GetFolder(t.Context(), &limpetv1.GetFolderRequest{WorkerId: string(w.id), Key: key})
+		wantParts(t, fmt.Sprint(err), "ResourceExhausted", "chat/new")
+	})
+}
+
+func TestWatcherOfAKeyWithOnlyAFolderIsResetByItsDeletion(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addDiskWorker("one", "disk-a", softFolder())
+		stream, err := w.member.WatchKey(t.Context(), &limpetv1.WatchKeyRequest{Space: "chat", Key: "a"})
+		must(t)(stream, err)
+		var resets atomic.Int32
+		go func() {
+			for res, err := stream.Recv(); err == nil; res, err = stream.Recv() {
+				for _, item := range res.GetItems() {
+					if item.GetKind() == limpetv1.WatchItem_RESET {
+						resets.Add(1)
+					}
+				}
+			}
+		}()
+		wantResets := func(want int32) {
+			t.Helper()
+			if synctest.Wait(); resets.Load() != want {
+				t.Fatalf("got %d resets, want %d", resets.Load(), want)
+			}
+		}
+		wantResets(0)
+		_, key := w.begin("a")
+		for _, change := range []*limpetv1.FolderChange{creationOf("x"), {Operation: limpetv1.FolderChange_DROP, FolderId: "f-x"}, creationOf("y")} {
+			w.put(key, change)
+			wantResets(0)
+		}
+		must(t)(c.admin.DeleteStoredKeys(c.ctx, &limpetv1.DeleteStoredKeysRequest{Space: "chat", Keys: []string{"a"}}))
+		wantResets(1)
 	})
 }
 

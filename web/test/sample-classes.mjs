@@ -147,8 +147,8 @@ const published = (values) => ({
   watchers: '3', events: '41', latestEvents: values.map((x) => JSON.stringify(x)).map((value, n) => ({ index: String(41 - n), atMs: ago(39 + n * 60), value, bytes: String(value.length) })),
 });
 
-const disk = (more) => ({ id: '4f1c09be5d2a47c8a0e3b6917f52d8c4', status: 'live', workers: ['agents-1', 'agents-2'], workerCount: 2, hardKeys: '212', softKeys: '0', lastWorker: '', lostMs: '0', ...more });
-const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, lastWorker: 'agents-1', lostMs: ago(1900) });
+const disk = (more) => ({ id: '4f1c09be5d2a47c8a0e3b6917f52d8c4', status: 'live', workers: ['agents-1', 'agents-2'], workerCount: 2, hardKeys: '212', softKeys: '0', lastWorker: '', lostMs: '0', space: { freeBytes: '41000000000', totalBytes: '107000000000', shortage: 'NONE' }, ...more });
+const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, space: undefined, lastWorker: 'agents-1', lostMs: ago(1900) });
 
 const ports = [['debug', 27_113, 'NONE', 0, 0], ['jupyter', 20_417, 'RUNNING', 0, 14], ['preview', 24_980, 'ENDED', 3, 0], ['a'.repeat(32), 21_002, 'STARTING', 1, 0]]
   .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections, problem: process === 'ENDED' ? `vite has exited with code 1. Its last output:\nError: Cannot find module './vite.config.js' ${hostile}` : '' }));

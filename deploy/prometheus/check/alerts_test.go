@@ -153,6 +153,8 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"two nodes have many clients":   {limit("node", "max-connections", "85x20", "90x20"), []string{"LimpetLimitNear", "LimpetLimitNear"}},
 		"stored keys near their limit":  {limit("cluster", "stored-bytes", "85x20", "85x20"), []string{"LimpetLimitNear"}},
 		"HARD keys on a lost disk":      {`limpet_hard_keys_on_lost_disks{job="limpet",instance="a"} 3x20`, []string{"LimpetWorkerDiskLost"}},
+		"a worker's disk is full":       {`limpet_full_worker_disks{job="limpet",instance="a"} 1x20`, []string{"LimpetWorkerDiskFull"}},
+		"a worker's disk is cleaned":    {`limpet_full_worker_disks{job="limpet",instance="a"} 0x17 1x3`, nil},
 		"a disk's worker restarts":      {`limpet_hard_keys_on_lost_disks{job="limpet",instance="a"} 0x17 3x3`, nil},
 		"timers keep failing":           {`limpet_stored_timers_failing{job="limpet",instance="a"} 2x20`, []string{"LimpetTimersFail"}},
 		"a timer fails for a moment":    {`limpet_stored_timers_failing{job="limpet",instance="a"} 0x17 1 1 1`, nil},

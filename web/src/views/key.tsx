@@ -8,7 +8,7 @@ import { useSeldom } from '../lib/live';
 import { href } from '../lib/route';
 import type { DescribeKeyResponse, GetStickyKeyResponse, KeyDeparture, KeyFolderInfo, StickyKeyInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
-import { DiskId, DiskWorkers } from '../ui/disk';
+import { DiskId, diskSpaceFact, DiskWorkers } from '../ui/disk';
 import { KeyHolder, Traffic } from '../ui/key';
 import { Ago, Card, Command, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
 import { amount, ResourceWait } from '../ui/resource';
@@ -142,6 +142,7 @@ function Folder({ folder: { hard, waitMs, disk }, name }: { folder: KeyFolderInf
         ['Calls run', hard ? 'only on a worker with this disk (HARD)' : `on a worker with this disk, or on any worker after waiting for ${duration(num(waitMs))} (SOFT)`],
         ['Disk', <DiskId id={disk.id} />],
         ['Disk’s workers', <DiskWorkers disk={disk} />],
+        diskSpaceFact(disk),
       ]} />
       {hard && !disk.workerCount && <p class="muted">Start a worker with this disk. If its files are gone for good, <code class="key">{cli('disk forget', [disk.id], { key: name })}</code> accepts an empty folder.</p>}
     </Card>

@@ -8,7 +8,7 @@ import { href } from '../lib/route';
 import type { DrainInfo, PlanDrainResponse, SetModeRequest, WorkerInfo } from '../lib/types';
 import { Copy } from '../ui/copy';
 import { ask } from '../ui/dialog';
-import { DiskId } from '../ui/disk';
+import { DiskId, diskSpaceFact } from '../ui/disk';
 import { Icon } from '../ui/icons';
 import { KeyName, KeyRoom, Traffic } from '../ui/key';
 import { Card, Facts, Head, Lasting, Left, Pending, Slots } from '../ui/parts';
@@ -46,6 +46,7 @@ export function Worker({ id }: { id: string }) {
           <Facts rows={[
             [`Running ${nouns().task}s`, count(w.running)], ['Pinned runs', !onlyClasses.value && count(w.pins)], ['Identity', w.identity || 'none (a restart registers a new worker)'],
             ['Disk', w.disk && <DiskId id={w.disk} />], ['Folders', data.disk && `${count(data.disk.hardKeys)} HARD, ${count(data.disk.softKeys)} SOFT`],
+            diskSpaceFact(data.disk),
             ['SDK', w.sdk], ['Lease epoch', !onlyClasses.value && count(w.epoch)], ['State reason', w.reason],
             ['Labels', w.labels.length > 0 && <span class="tags">{w.labels.map((l) => <span class="tag" key={l}>{l}</span>)}</span>],
           ]} />
