@@ -201,6 +201,9 @@ class OpenPorts(Protocol):
     async def read_output(self, name: str) -> str:
         """Returns the latest lines of a port's processes, after a short wait for a process that is starting."""
 
+    def note_call_end(self) -> None:
+        """Lets the next request start a failed server without a pause, because a method may have repaired it."""
+
     async def mark_ready(self) -> None:
         """Admits connections. It raises `OSError` if the ports are lost or closed."""
 

@@ -199,10 +199,14 @@ class Opened:
     """Implements `OpenPorts`."""
 
     is_ready = needs_reload = is_closed = False
+    ended_calls = 0
     numbers: Mapping[str, int] = {"web": 20_000}
 
     def __init__(self, worker: "Worker") -> None:
         self.worker = worker
+
+    def note_call_end(self) -> None:
+        self.ended_calls += 1
 
     async def mark_ready(self) -> None:
         await self.worker.reach("ready")
@@ -373,10 +377,10 @@ async def test_reload_waits_for_the_running_call_but_a_shared_call_beside_it_doe
     worker.opened.needs_reload = True
     await worker.call("limpet-load")
     await worker.call("peek")
-    assert worker.take_events() == ["peek"]
+    assert worker.take_events() == ["peek"] and (old := worker.opened).ended_calls == 0
     go.set()
     await asyncio.sleep(1)
-    assert worker.events == RELOAD
+    assert worker.events == RELOAD and old.ended_calls == 1
 
 
 @in_virtual_time

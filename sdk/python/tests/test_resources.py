@@ -247,7 +247,7 @@ async def test_only_a_load_claims_and_it_uses_the_final_fence() -> None:
     await worker.call()
     await worker.call()
     assert worker.take_events() == [*LOAD, "work", "work"]
-    worker.opened.is_lost = True
+    worker.opened.needs_reload = True
     await worker.call()
     assert worker.events[-9:-5] == ["ended", "unlock", "claim 11", "open 11"] and worker.pool.held == 14_000
 
@@ -261,6 +261,19 @@ async def test_amount_is_held_until_the_processes_have_ended() -> None:
     assert worker.pool.held == 14_000 and not freeing.done()
     await freeing
     assert worker.pool.held == 0 and now() == pytest.approx(9.1)
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+@in_virtual_time
+async def test_sweep_ends_a_late_load_only_if_its_key_has_left(has_left: bool) -> None:
+    worker = Worker({"load": lambda: asyncio.sleep(590)})
+    (await worker.call()).cancel("timeout")
+    worker.has_lost_keys = has_left
+    await worker.instances.sweep_unused()
+    await asyncio.sleep(1)
+    assert worker.pool.held == (0 if has_left else 14_000)
+    await asyncio.sleep(600)
+    assert bool(worker.instances.loaded()) != has_left
 
 
 @pytest.mark.parametrize(("busy_seconds", "loaded_at", "warnings"), [(0, 1.1, 0), (3.5, 4.1, 1)])

@@ -418,6 +418,7 @@ class Executor:
                 attempt.assignment.finish(None)
             else:
                 self._report_failure(attempt, error)
+            _failure.drop_tracebacks(error)
         if attempt.task:  # saves a turn of the loop; the callback is for tasks that are eager or never start
             attempt.task.remove_done_callback(tasks.discard)
             tasks.discard(attempt.task)

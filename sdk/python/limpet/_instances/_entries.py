@@ -37,6 +37,11 @@ class Entry:
         return bool(self.users or self.shared.attempts)
 
     @property
+    def has_late_load(self) -> bool:
+        """True while `load` goes on after its call has ended."""
+        return bool(self.loading) and self.instance is not None and self.instance._limpet_task.is_cancelled
+
+    @property
     def needs_reload(self) -> bool:
         return self.ports is not None and self.ports.needs_reload
 

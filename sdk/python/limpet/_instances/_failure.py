@@ -63,6 +63,23 @@ def gives_up_changes(error: BaseException) -> bool:
     return failure.is_final and failure.code == CRASH
 
 
+def drop_tracebacks(error: BaseException) -> None:
+    """Cuts the references from a reported error and its causes to the frames and instances of the user's code.
+
+    Frames often refer back to their error, so only the garbage collector would free a model that a failed `load` has
+    built. `traceback.clear_frames` is no alternative, because it can end the suspended coroutine of another task.
+    """
+    pending, seen = [error], set()
+    while pending:
+        if id(error := pending.pop()) not in seen:
+            seen.add(id(error))
+            BaseException.with_traceback(error, None)  # an assignment fails for a frozen dataclass
+            if type(error) is AttributeError:
+                error.obj = None
+            members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+            pending += [one for one in (error.__cause__, error.__context__, *members) if one is not None]
+
+
 def reason_of(error: BaseException) -> str:
     """Returns the type and the whole message. For a group of exceptions, it adds the reasons of the members."""
     try:

@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
+import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, TypeVar
 
@@ -106,7 +107,7 @@ class Hooks:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
             if amount:
-                instance._limpet_amount = amount.given
+                instance._limpet_amount, amount.instance = amount.given, weakref.ref(instance)
             if folder:
                 instance._limpet_folder = folder.locked.path, folder.locked.is_new
             if ports:
@@ -149,6 +150,8 @@ class Hooks:
             with contextlib.suppress(Exception, asyncio.CancelledError):  # run_hook has logged the error
                 await finish(loading)
             limit.cancel()
+            if not loading.cancelled() and (late_error := loading.exception()):
+                _failure.drop_tracebacks(late_error)
             raise
         finally:
             if (folder or ports or amount) and entry.instance is None:  # if `__init__` has failed, `close` hasn't run
@@ -228,6 +231,8 @@ class Hooks:
             # A method that the stop has interrupted has done half of its work, and starts again on another worker.
             was_interrupted = self.is_stopping and task.is_cancelled
             entry.needs_rescue = entry.instance is not None and not was_interrupted
+            if entry.ports:
+                entry.ports.note_call_end()
 
     async def save(self, entry: Entry, task: Task | None) -> None:
         instance = entry.instance
@@ -265,6 +270,7 @@ class Hooks:
             except Exception as error:
                 reason = _failure.reason_of(error)
                 _log.error(f"close of {self.title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
+                _failure.drop_tracebacks(error)
             finally:
                 await _release(ports, folder, amount)
             discard_stray_change(state)

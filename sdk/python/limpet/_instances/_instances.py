@@ -249,9 +249,10 @@ class Instances:
         if entry.has_changes and could_lose_changes:
             try:
                 await self._hooks.save(entry, task)
-            except Exception:
+            except Exception as error:
                 if method.options.save:
                     raise
+                _failure.drop_tracebacks(error)
                 return  # this method may repair what can't be saved
         if needs_renewal:
             await self._hooks.close(entry, task)

@@ -65,8 +65,11 @@ class Leftovers:
         async with self._sweeping:
             limit = self._entries.clock() - unused_seconds
             fences = {k: e.instance.fence for k, e in self._entries.items() if not e.is_in_use and e.last_used <= limit}
+            fences |= {k: e.instance.fence for k, e in self._entries.items() if e.has_late_load}
             for key in await self._ask_for_stale(fences, is_quiet=is_quiet):
                 entry = self._entries.get(key)
+                if entry and entry.loading and entry.has_late_load and entry.instance.fence == fences[key]:
+                    entry.loading.cancel()
                 if entry and not entry.is_in_use and entry.instance.fence == fences[key]:
                     async with self._entries.lock(key):
                         await self._hooks.drop(entry, task, _MOVED)

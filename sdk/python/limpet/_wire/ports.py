@@ -129,6 +129,9 @@ class CompanionPorts:
             answered = self._ask(id, {"port_output": {"id": id, "instance": self._id, "port": name}})
         return str((await _wait_for_success(answered)).get("output", ""))
 
+    def note_call_end(self) -> None:
+        self._requests.send({"call_ended": self._id})
+
     async def mark_ready(self) -> None:
         with self._requests.lock:
             self.is_ready, self._is_loading = True, False

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from limpet._app import App
 from limpet._base import _amounts, _log, _options
+from limpet._base._stack import stack_of
 from limpet._base._times import CallTimes
 from limpet._base._values import decode_streamed, dump_compactly
 from limpet._call import Call, CallEntry, Feed, Request, TicketRequest, UrlRequest, declaration_of
@@ -769,7 +770,8 @@ class FakeCluster:
             run.is_running = True
             run.show(events, "call")
             instances = self._instances_of(cls)
-            task = attempt.future = asyncio.ensure_future(function(instances, attempt))
+            executing = _execute_without_frames(function, instances, attempt) if cls.resource else None
+            task = attempt.future = asyncio.ensure_future(executing or function(instances, attempt))
             self._attempts[task] = attempt
             task.add_done_callback(self._attempts.pop)
             if options.shared:
@@ -846,6 +848,19 @@ class FakeCluster:
 
     async def _find_stale(self, cls: Class, fences: dict[str, int]) -> list[str]:
         return [key for key, fence in fences.items() if self._fences[cls].get(key) != fence]
+
+
+async def _execute_without_frames(
+    function: Callable[[Instances, _Attempt], Awaitable[Any]], instances: Instances, attempt: _Attempt
+) -> Any:
+    """Turns the traceback of an error into a note. The fake keeps all errors, and their frames would keep a model."""
+    try:
+        return await function(instances, attempt)
+    except BaseException as error:
+        if stack := stack_of(error):
+            vars(error)["__notes__"] = [*getattr(error, "__notes__", ()), stack]
+        _failure.drop_tracebacks(error)
+        raise
 
 
 def _choose_pause(options: MethodOptions, failures: int, retry_after: timedelta | None) -> timedelta:

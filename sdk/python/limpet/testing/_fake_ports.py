@@ -71,6 +71,9 @@ class FakePorts:
                 await port.wait_until_listening(_OUTPUT_SECONDS)
         return port.read_output(_OUTPUT_BYTES)
 
+    def note_call_end(self) -> None:
+        pass  # the fake has no pauses between starts
+
     async def mark_ready(self) -> None:
         self.is_ready, self._is_loading = True, False
 
