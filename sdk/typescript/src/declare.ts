@@ -262,7 +262,7 @@ export function defineLoadMethod({ title, methods }: Definition): Method {
   if (methods.some(({ name }) => name.toLowerCase() === loadMethodName)) {
     throw new TypeError(`${title}.${loadMethodName}: this name is reserved in a class with a Port; choose another`);
   }
-  return defineMethod(`${title}.${loadMethodName}`, loadMethodName, () => {});
+  return defineMethod(`${title}.${loadMethodName}`, loadMethodName, () => {}, { timeout: '10m' });
 }
 
 function secondsOf(duration: string | undefined): number | undefined {

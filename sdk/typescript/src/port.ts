@@ -1,5 +1,5 @@
 import { resolve } from 'node:path';
-import { anObject, checkOptions, invalid, isText, type Rule, show, toMilliseconds } from './base/options.js';
+import { aBoolean, anObject, checkOptions, invalid, isText, type Rule, show, toMilliseconds } from './base/options.js';
 import type { Definition, Method } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import { describeLateField, findFields, fixField } from './fixed-field.js';
@@ -12,6 +12,11 @@ import { type Command, currentScope, type PortSpec } from './scope.js';
 export interface PortOptions {
   /** The time that open requests get when the key leaves its worker, from '0s' to '1h'. The default is '30s'. */
   grace?: string | undefined;
+  /**
+   * The address that the server sees in the headers of a page's requests: 127.0.0.1 with 'local', which is the default, or the
+   * address in the browser with 'public'. A server needs 'public' if it writes absolute URLs into its pages.
+   */
+  address?: 'local' | 'public' | undefined;
 }
 
 export interface StartOptions {
@@ -19,6 +24,11 @@ export interface StartOptions {
   cwd?: string | undefined;
   /** Environment variables. Beside these, the process gets only PATH, HOME, LANG and PORT. */
   env?: Readonly<Record<string, string | undefined>> | undefined;
+  /**
+   * If false, `start` resolves at once. Requests then wait for the server, or get its error. Use this wherever an edit can
+   * break the server, so that the key still loads, and a method can repair it.
+   */
+  wait?: boolean | undefined;
 }
 
 /** PortName is the union of the fields of T that are ports. */
@@ -27,7 +37,8 @@ export type PortName<T> = { [K in keyof T]-?: T[K] extends Port ? K : never }[ke
 /** OpenPort connects a Port with its number and its process. */
 export interface OpenPort {
   readonly number: number;
-  start(command: Command, signal: AbortSignal | undefined): Promise<void>;
+  start(command: Command, wait: boolean, signal: AbortSignal | undefined): Promise<void>;
+  readOutput(signal: AbortSignal | undefined): Promise<string>;
 }
 
 /** DeclaredPort is a port that has been found in a field. */
@@ -47,6 +58,7 @@ const portRules: Record<keyof PortOptions, Rule> = {
     allowed: "a duration from 0s to 1h, such as '30s'",
     accepts: (value) => toMilliseconds(value) <= toMilliseconds('1h'),
   },
+  address: { allowed: "'local' or 'public'", accepts: (value) => value === 'local' || value === 'public' },
 };
 
 const isArgument = (value: unknown) => value === '' || isText(value, Number.POSITIVE_INFINITY);
@@ -54,10 +66,10 @@ const isArgument = (value: unknown) => value === '' || isText(value, Number.POSI
 const startRules: Record<keyof StartOptions, Rule> = {
   cwd: { allowed: 'the path of a directory', accepts: (path) => isText(path, 4096) },
   env: anObject,
+  wait: aBoolean,
 };
 
-interface Field {
-  readonly graceMs: number;
+interface Field extends Omit<PortSpec, 'name'> {
   /** Such as Workspace.web. */
   title?: string;
   open?: OpenPort;
@@ -74,7 +86,7 @@ const fields = new WeakMap<Port, Field>();
 export class Port {
   constructor(options: PortOptions = {}) {
     checkOptions('Port', options, portRules);
-    fields.set(this, { graceMs: toMilliseconds(options.grace ?? '30s') });
+    fields.set(this, { graceMs: toMilliseconds(options.grace ?? '30s'), address: options.address ?? 'local' });
   }
 
   /** A free port on 127.0.0.1, which is reserved until this instance has closed. It is available from `load` on. */
@@ -88,12 +100,22 @@ export class Port {
    *
    * In a method, the call's cancellation or timeout ends a process that doesn't listen yet. A `load` outlives its call, so
    * there the wait goes on, and a later call finds the instance.
+   *
+   * If the process ends by itself, a later request starts it again. If `load` has waited for it, the whole instance is saved,
+   * closed and loaded again instead, because the rest of `load` may have prepared the server.
    */
   async start(args: readonly string[], options: StartOptions = {}): Promise<void> {
     const open = this.#open('start');
     const command = commandOf(`start of ${fields.get(this)?.title}`, args, options);
-    const scope = currentScope();
-    await open.start(command, scope?.isHook || scope?.hasEnded ? undefined : scope?.task?.signal);
+    await open.start(command, options.wait ?? true, signalOfMethod());
+  }
+
+  /**
+   * Returns the latest 64 KiB that the port's processes in this instance have written to stdout and stderr. A line from Limpet
+   * marks the end of each process. If a process is still starting, it first waits up to 10 s until that listens or ends.
+   */
+  async output(): Promise<string> {
+    return this.#open('output').readOutput(signalOfMethod());
   }
 
   #open(member: string): OpenPort {
@@ -104,6 +126,11 @@ export class Port {
         'that is not static, as in `web = new Port()`',
     );
   }
+}
+
+function signalOfMethod(): AbortSignal | undefined {
+  const scope = currentScope();
+  return scope?.isHook || scope?.hasEnded ? undefined : scope?.task?.signal;
 }
 
 function commandOf(where: string, args: readonly string[], options: StartOptions): Command {
@@ -151,6 +178,7 @@ export function findPorts(
     return {
       name,
       graceMs: field.graceMs,
+      address: field.address,
       connect(open) {
         field.open = open;
       },

@@ -167,6 +167,7 @@ export interface LockedFolder {
 export interface PortSpec {
   readonly name: string;
   readonly graceMs: number;
+  readonly address: 'local' | 'public';
 }
 
 /** PortRequest describes the ports of a new instance. */
@@ -190,8 +191,14 @@ export interface Command {
 export interface OpenPorts {
   /** By the name of the port. */
   readonly numbers: Promise<Record<string, number>>;
-  /** Resolves when the process listens. If a signal aborts before that, it ends the process, and rejects. */
-  start(name: string, command: Command, signals: readonly AbortSignal[]): Promise<void>;
+  /** True once a process has ended whose start `load` has awaited. */
+  hasLostServer(): boolean;
+  /** With wait, it resolves when the process listens. If a signal aborts before that, it ends the process, and rejects. */
+  start(name: string, command: Command, wait: boolean, signals: readonly AbortSignal[]): Promise<void>;
+  /** Returns the latest lines of a port's processes, after a short wait for a process that is starting. */
+  readOutput(name: string): Promise<string>;
+  /** Lets the next request start a failed server without a pause, because a method may have repaired it. */
+  noteCallEnd(): void;
   /** Lets requests in. */
   admit(): Promise<void>;
   /** Refuses new connections, and cuts those that are still open after their port's grace or after timeoutMs. */

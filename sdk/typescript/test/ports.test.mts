@@ -5,7 +5,7 @@ import { createServer, type Server } from 'node:http';
 import { tmpdir } from 'node:os';
 import { type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { App, Folder, Port, Stateful, Stored } from 'limpet';
+import { App, Folder, NonRetryableError, Port, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { keepAlive, untilAborted } from '../dist/base/waiting.js';
 import { workerClassOf } from '../dist/cluster/workflows.js';
@@ -46,7 +46,8 @@ test('a class with a port registers a method for loading, which callers neither 
   class Site extends Base {}
   const definition = define(Site, { state: {}, keep: '1h' });
   const declared = findDeclarations(definition);
-  assert.deepEqual([definition.methods, declared.loadMethod?.name], [[], 'limpet-load']);
+  const { name, timeoutSeconds } = declared.loadMethod ?? assert.fail();
+  assert.deepEqual([definition.methods, name, timeoutSeconds], [[], 'limpet-load', 600]);
   assert.deepEqual(workerClassOf('site', definition, declared)?.ports, { keepMs: 3_600_000 });
   assert.deepEqual(new App().stateful(Site, { state: {} }).key('k'), {});
   class Own extends Stateful {
@@ -93,6 +94,9 @@ test('a mistake in the declaration of a port fails the load', async (t) => {
   class Patient extends Base {
     web = new Port({ grace: '1h1s' });
   }
+  class Addressed extends Base {
+    web = new Port({ address: 'Public' as Loose });
+  }
   class Replaced extends Base {
     web = new Port();
     override load() {
@@ -107,6 +111,7 @@ test('a mistake in the declaration of a port fails the load', async (t) => {
     [Named, /needs another name/],
     [Many, /9 ports, but the limit is 8/],
     [Patient, /grace is '1h1s'.*from 0s to 1h/],
+    [Addressed, /address is 'Public'.*'local' or 'public'/],
     [Replaced, /can't be replaced/],
   ] as const) {
     await assert.rejects(app.stateful<Base>(type).key('k').look(), problem);
@@ -135,6 +140,7 @@ test('bad commands, URLs and tickets name the field and the value', async (t) =>
     [['node'], { cwd: '' }, /cwd is ''/],
     [['node'], { env: { A: 1 } }, /env.A is a number/],
     [['node'], { env: { 'A=': '' } }, /a name in env is 'A='/],
+    [['node'], { wait: 0 }, /wait is 0.*true or false/],
     [['node'], { shell: true }, /unknown option shell/],
   ] as const) {
     await assert.rejects(sites.key('k').start([args, options]), problem);
@@ -173,7 +179,7 @@ test('a start in the fake fails with the last output, and a cancellation ends it
   const [app] = startFake(t);
   const { start } = app.stateful(Site).key('k');
   const script = (code: string) => [[process.execPath, '-e', code]];
-  await assert.rejects(start(script('console.error("no model"); process.exit(3)')), /status 3.*no model/s);
+  await assert.rejects(start(script('console.error("no model"); process.exit(3)')), /no model.*status 3/s);
   await assert.rejects(start([['no-such-program']]), /can't run no-such-program/);
   const silent = await start.start(script('setInterval(() => {}, 1000)'));
   await settle();
@@ -231,10 +237,15 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
       await reach('restart');
       await this.web.start(['in-method']);
     }
+    peek() {
+      return reach('peek');
+    }
   }
-  const definition = define(Thing, { state: {}, saves: 'onLeave' });
+  const definition = define(Thing, { state: {}, saves: 'onLeave', methods: { peek: { shared: true } } });
   const instances = new Instances(definition, { warn() {}, error() {} }, async (keys) => [...keys]);
   const requests: PortRequest[] = [];
+  const serverless = new Set<PortRequest | undefined>();
+  const loseServer = () => serverless.add(requests.at(-1));
   const drainTimes: number[] = [];
   const folder = { path: '/k', isNew: true, markLoaded: () => reach('mark'), close: () => events.push('unlock') };
   const taskWith = (fence: number, { signal } = new AbortController()): Loose => ({
@@ -248,8 +259,10 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
     openPorts(request: PortRequest) {
       requests.push(request);
       return {
+        hasLostServer: () => serverless.has(request),
+        noteCallEnd() {},
         numbers: reach(`open ${request.fence}`).then(() => ({ web: 20_417 })),
-        start: (_: string, command: Loose, signals: AbortSignal[]) =>
+        start: (_: string, command: Loose, _wait: boolean, signals: AbortSignal[]) =>
           untilAborted(reach(command.arguments[0]), signals),
         admit: () => reach('admit'),
         drain: (ms: number) => drainTimes.push(ms) && reach('drain'),
@@ -257,12 +270,13 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
       };
     },
   });
-  const call = (name: 'load' | 'restart', fence = 1, controller?: AbortController) => {
-    const method = (name === 'load' ? instances.declared.loadMethod : definition.methods[0]) ?? assert.fail();
+  const call = (name: string, fence = 1, controller?: AbortController) => {
+    const method =
+      definition.methods.find((one) => one.name === name) ?? instances.declared.loadMethod ?? assert.fail();
     return instances.call(method, {}, taskWith(fence, controller)).catch((error: Error) => error);
   };
   const free = (controller?: AbortController) => instances.free(taskWith(1, controller)).catch(() => {});
-  return { events, instances, requests, drainTimes, call, free };
+  return { events, instances, requests, drainTimes, call, free, loseServer };
 }
 
 const loading = (fence: number) => [`open ${fence}`, 'load', 'in-load', 'mark', 'admit'];
@@ -330,6 +344,55 @@ test('every other end of an instance cuts its connections before close, without 
   }
 });
 
+const reloading = ['save', 'drain', ...ending, ...loading(2)];
+
+test('a reload waits for the running call, but a shared call beside that call does not', async () => {
+  const returns = new Gate();
+  const { events, call, loseServer } = scriptedWorker({ 'in-method': () => returns.opened });
+  void call('restart');
+  await settle();
+  loseServer();
+  const next = call('load');
+  await call('peek');
+  assert.deepEqual(events.splice(0), [...loading(1), 'restart', 'in-method', 'peek']);
+  returns.open();
+  await next;
+  assert.deepEqual(events, reloading);
+});
+
+test('a shared call reloads an instance that has lost its server, and others wait for that', async () => {
+  const saved = new Gate();
+  const { events, call, loseServer } = scriptedWorker({ save: () => saved.opened });
+  await call('load');
+  loseServer();
+  const first = call('peek');
+  await settle();
+  const second = call('peek');
+  await settle();
+  saved.open();
+  await Promise.all([first, second]);
+  assert.deepEqual(events, [...loading(1), ...reloading, 'peek', 'peek']);
+});
+
+test('a failed save delays a reload, unless it gives up', async () => {
+  for (const [name, error, expected] of [
+    ['load', new Error('down'), ['save']],
+    ['restart', new Error('down'), ['save', 'restart', 'in-method']],
+    ['peek', new Error('down'), ['save', 'peek']],
+    ['load', new NonRetryableError('the server had the data'), reloading],
+  ] as const) {
+    const { events, instances, call, loseServer } = scriptedWorker({ save: () => Promise.reject(error) });
+    await call('load');
+    events.length = 0;
+    loseServer();
+    const hasFailed = (await call(name)) instanceof Error;
+    const givesUp = expected === reloading;
+    assert.deepEqual([events.splice(0), hasFailed, instances.unsaved], [expected, expected.length === 1, +givesUp]);
+    await call('load');
+    assert.deepEqual(events, givesUp ? [] : reloading);
+  }
+});
+
 test("a call's end cancels a start in its method, but not in its load", async () => {
   const listens = new Gate();
   const { events, call } = scriptedWorker({ 'in-load': () => listens.opened, 'in-method': never });
@@ -389,7 +452,7 @@ test('the next companion gets the numbers, the commands and the unanswered lines
   };
   const lost = new Gate();
   const open = async (key: string) => {
-    const specs = ['web', 'api'].map((name) => ({ name, graceMs: 5 }));
+    const specs = ['web', 'api'].map((name) => ({ name, graceMs: 5, address: 'public' as const }));
     const ports = link.ports.open('s', key, { fence: 7, folder: { id: 99 } as Loose, ports: specs, onLost: lost.open });
     return [ports, (await companion.read()).open_ports] as const;
   };
@@ -397,17 +460,17 @@ test('the next companion gets the numbers, the commands and the unanswered lines
 
   const [ports, opened] = await open('k');
   const [web, api] = [
-    { name: 'web', grace_ms: 5 },
-    { name: 'api', grace_ms: 5 },
+    { name: 'web', grace_ms: 5, address: 'public' },
+    { name: 'api', grace_ms: 5, address: 'public' },
   ];
   assert.deepEqual(opened, { id: opened.id, space: 's', key: 'k', fence: 7, folder: 99, ports: [web, api] });
   companion.write({ answer: { id: opened.id, numbers: { web: 1, api: 2 } } });
   assert.deepEqual(await ports.numbers, { web: 1, api: 2 });
-  const starting = ports.start('web', command, []);
+  const starting = ports.start('web', command, true, []);
   companion.write({ answer: { id: (await companion.read()).start.id } });
   await starting;
   const controller = new AbortController();
-  const cancelled = ports.start('api', command, [controller.signal]);
+  const cancelled = ports.start('api', command, true, [controller.signal]);
   const { start } = await companion.read();
   controller.abort();
   await assert.rejects(cancelled, { name: 'AbortError' });
@@ -424,8 +487,8 @@ test('the next companion gets the numbers, the commands and the unanswered lines
     ...opened,
     is_ready: true,
     ports: [
-      { ...web, number: 1, start: command },
-      { ...api, number: 2 },
+      { ...web, number: 1, start: { ...command, in_load: true } },
+      { ...api, number: 2, start: { ...command, in_load: false } },
     ],
   };
   assert.deepEqual([await restart(), await companion.read()], [[restored], { open_ports: unanswered }]);
@@ -435,6 +498,24 @@ test('the next companion gets the numbers, the commands and the unanswered lines
 
   assert.deepEqual([await restart(), await companion.read()], [[restored], closeLine]);
   companion.write({ answer: { id: closeLine.close_ports.id } });
+  for (const wait of [false, true]) {
+    const refused = assert.rejects(ports.start('web', command, wait, []), /broken/);
+    const line = (await companion.read()).start;
+    assert.deepEqual([line.no_wait, line.in_load], [!wait, false]);
+    companion.write({ answer: { id: line.id, error: 'broken' } });
+    await refused;
+  }
+  ports.noteCallEnd();
+  assert.deepEqual(await companion.read(), { call_ended: opened.id });
+  companion.write({ ended: opened.id });
+  await waitFor('the end of the server', ports.hasLostServer);
+  const output = ports.readOutput('web');
+  const outputLine = await companion.read();
+  const [{ is_ready: isReady, ports: latest }] = await restart();
+  assert.deepEqual([isReady, latest[0].start], [false, { ...command, in_load: false }]);
+  assert.deepEqual(await companion.read(), outputLine);
+  companion.write({ answer: { id: outputLine.port_output.id, output: 'crashed\n' } });
+  assert.equal(await output, 'crashed\n');
   companion.write({ lost: opened.id });
   await Promise.all([closing, failing, lost.opened]);
 

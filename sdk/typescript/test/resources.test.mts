@@ -1,6 +1,8 @@
 // The declaration of a resource, and its claim before each load. The contract has placement and eviction.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import { App, Folder, NonRetryableError, Port, Resource, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { CallTimes } from '../dist/base/times.js';
@@ -367,19 +369,98 @@ test('the free run waits for a slow close', async (t) => {
   assert.equal(reports.at(-1)?.run, 'free');
 });
 
-test('the free run waits for a load that has outlasted its call, so that close can free its memory', async (t) => {
+for (const way of ['free run', 'higher fence', 'sweep']) {
+  test(`a ${way} frees the amount of a load that has outlasted its call, and its end gets another close`, async (t) => {
+    const loaded = new Gate();
+    const script: Record<string, () => unknown> = { 'load 14': () => loaded.opened };
+    const { events, reports, staleKeys, send, pass } = playedWorker(t, script);
+    await send('work', '14', 1);
+    await send('work', '14', 1, { actionType: actionTypes.cancel });
+    delete script['load 14'];
+    const key = way === 'higher fence' ? '14' : '20';
+    if (way === 'free run') await send('free', '14', 1);
+    if (way === 'sweep') staleKeys.add('14');
+    await send('peek', key, 2);
+    await pass(1000);
+    await pass(500);
+    assert.deepEqual(events.splice(0).slice(-2), [`load ${key}`, `peek ${key}`]);
+    assert.deepEqual(
+      reports.map(({ run, hasFailed }) => [run, hasFailed]),
+      [...(way === 'free run' ? [['free', false]] : []), ['peek', false]],
+    );
+    loaded.open();
+    await settle();
+    assert.deepEqual(events, ['close 14']);
+  });
+}
+
+test('a slow load goes on for a repeated call', async (t) => {
   const loaded = new Gate();
-  const { events, reports, send, pass } = playedWorker(t, { 'load 14': () => loaded.opened });
+  const { events, instances, send, pass } = playedWorker(t, { 'load 14': () => loaded.opened });
   await send('work', '14', 1);
   await send('work', '14', 1, { actionType: actionTypes.cancel });
-  await send('free', '14', 1);
+  await send('work', '14', 1, { retryCount: 1 });
   await pass(1000);
+  await instances.closeLeftoversQuietly();
   await pass(590_000);
-  assert.deepEqual([events.at(-1), reports], ['load 14', []]);
   loaded.open();
   await settle();
-  assert.deepEqual([events.at(-1), reports.map(({ run }) => run)], ['close 14', ['free']]);
+  assert.deepEqual(events.slice(2), ['load 14', 'work 14']);
 });
+
+/** isCollected reports whether the garbage collector frees all these objects. */
+async function isCollected(references: readonly WeakRef<object>[]): Promise<boolean> {
+  await settle(); // a WeakRef keeps its object until the end of the current job
+  setFlagsFromString('--expose-gc');
+  runInNewContext('gc')();
+  return references.length > 0 && references.every((reference) => !reference.deref());
+}
+
+for (const failing of ['nothing', 'load', 'work', 'peek', 'save', 'close']) {
+  for (const isStored of [false, true]) {
+    test(`an instance is garbage once its amount is free: ${failing} fails, stored is ${isStored}`, async (t) => {
+      const references: WeakRef<object>[] = [];
+      const timers: NodeJS.Timeout[] = [];
+      t.after(() => timers.forEach(clearTimeout));
+      const keepScope = () => void timers.push(setTimeout(() => {}, 60_000)); // like a connection in a pool
+      const fails = (name: string) => {
+        keepScope();
+        return name === failing;
+      };
+      class Model extends ((isStored ? Stored : Stateful) as typeof Stateful) {
+        gpu = new Resource(14);
+        override load() {
+          references.push(new WeakRef(this));
+          if (fails('load')) throw new Error('no');
+        }
+        work() {
+          if (fails('work')) throw new Error('no');
+        }
+        peek() {
+          if (fails('peek')) throw new Error('no');
+        }
+        override save() {
+          if (fails('save')) throw new NonRetryableError('no');
+        }
+        override close() {
+          if (fails('close')) throw new Error('no');
+        }
+      }
+      const app = new App();
+      const options: Loose = { saves: 'onLeave', methods: { peek: { shared: true } }, ...(isStored && { state: {} }) };
+      const models: Loose = app.stateful(Model, options);
+      const cluster = new FakeCluster(app);
+      const errors = await Promise.allSettled([models.key('k').work(), models.key('k').peek()]);
+      errors.push(...(await Promise.allSettled([cluster.release(models, 'k')])));
+      assert.ok(await isCollected(references));
+      assert.equal(
+        errors.some(({ status }) => status === 'rejected'),
+        !['nothing', 'close'].includes(failing),
+      );
+      await cluster.stop().catch(() => {}); // it reports the failed save again
+    });
+  }
+}
 
 test('a load that would exceed the total waits until the instances of lost keys have closed', async (t) => {
   const closed = new Gate();

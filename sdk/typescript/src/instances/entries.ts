@@ -11,7 +11,7 @@ export const stalledSeconds = 20;
 
 /** Entry is an instance in memory, from before its constructor until its close. */
 export interface Entry extends Binding {
-  /** Undefined until the constructor has returned. */
+  /** Undefined until the constructor has returned, and after close. */
   instance: Stateful | undefined;
   folder?: HeldFolder;
   ports?: HeldPorts;
@@ -71,20 +71,28 @@ export class Entries extends Map<string, Entry> {
     const check = () => {
       const entry = this.get(task.key);
       if (task.signal.aborted) clearInterval(timer);
+      if (entry && (kind === 'free' || entry.fence < task.fence) && this.giveUpLoad(entry)) return;
       if (!entry?.running || !entry.task?.signal.aborted) return;
       entry.running.stalledSince ??= Date.now();
-      // A load that is given up goes on, and close can't free the memory that it takes later. The server of a port is ended.
-      const loadsResource = entry.resource && !entry.wasLoaded && !entry.ports;
-      const seconds = Math.max(stalledSeconds, kind === 'call' || loadsResource ? entry.running.patienceSeconds : 0);
+      const seconds = Math.max(stalledSeconds, kind === 'call' ? entry.running.patienceSeconds : 0);
       if (Date.now() - entry.running.stalledSince < seconds * 1000) return;
-      const error = new Error(
-        `${titleOf(this.definition, task.key)} is replaced: a method or hook is still running ${seconds} s after its call has ended`,
-      );
-      this.log.error(`${error.message}; pass this.signal to slow work`);
-      entry.isGivenUp = true;
-      entry.running.giveUp(error);
+      this.#giveUp(entry, `a method or hook is still running ${seconds} s after its call has ended`);
     };
     const timer = setInterval(check, 1000).unref();
     return timer;
+  }
+
+  /** giveUpLoad frees the amount of a key that has left, if its load has outlasted its call. It reports whether it has done so. */
+  giveUpLoad(entry: Entry): boolean {
+    if (!entry.resource || entry.wasLoaded || !entry.running || !entry.task?.signal.aborted) return false;
+    this.#giveUp(entry, 'its key has left, but its load is still running');
+    return true;
+  }
+
+  #giveUp(entry: Entry, problem: string): void {
+    const error = new Error(`${titleOf(this.definition, entry.key)} is replaced: ${problem}`);
+    this.log.error(`${error.message}; pass this.signal to slow work`);
+    entry.isGivenUp = true;
+    entry.running?.giveUp(error);
   }
 }

@@ -21,7 +21,7 @@ const lateAnswerMs = 1000;
  * A method or hook that was given up doesn't delay the end: its later `start` fails.
  */
 export class HeldPorts {
-  /** True if a restarted companion couldn't reserve the numbers again. The next call then saves and replaces the instance. */
+  /** True if a restarted companion couldn't reserve the numbers again. */
   isLost = false;
   #isAdmitting = false;
   readonly #ending = new AbortController();
@@ -31,22 +31,31 @@ export class HeldPorts {
     private readonly ports: readonly DeclaredPort[],
   ) {}
 
+  /** True if no request can reach the instance any more. The next call then saves and replaces it. */
+  get needsReload(): boolean {
+    return this.isLost || this.open.hasLostServer();
+  }
+
   /** connect waits for the numbers, and makes the instance's ports usable. */
   async connect(): Promise<void> {
     const numbers = await untilAborted(this.open.numbers, [this.#ending.signal]).catch((error: unknown) => {
       throw new Error(`can't open its ports: ${messageOf(error)}`);
     });
     for (const { name, connect } of this.ports) {
-      connect({ number: numbers[name] as number, start: (command, signal) => this.#start(name, command, signal) });
+      connect({
+        number: numbers[name] as number,
+        start: (command, wait, signal) => this.#start(name, command, wait, signal),
+        readOutput: (signal) => untilAborted(this.open.readOutput(name), signal ? [signal] : []),
+      });
     }
   }
 
-  async #start(name: string, command: Command, signal: AbortSignal | undefined): Promise<void> {
+  async #start(name: string, command: Command, wait: boolean, signal: AbortSignal | undefined): Promise<void> {
     const ending = this.#ending.signal;
     const signals = signal ? [signal, ending] : [ending];
     try {
       for (const one of signals) one.throwIfAborted(); // the running process must stay
-      await this.open.start(name, command, signals);
+      await this.open.start(name, command, wait, signals);
     } catch (error) {
       if (error !== ending.reason) throw error;
       throw new Error(`the start of the port ${show(name)} is cancelled: ${messageOf(error)}`);
@@ -70,6 +79,10 @@ export class HeldPorts {
   /** cut ends all connections at once, because a server that is closed in the hook `close` would wait for them. */
   async cut(): Promise<void> {
     if (this.#isAdmitting) await this.drain(0);
+  }
+
+  noteCallEnd(): void {
+    this.open.noteCallEnd();
   }
 
   lose(): void {

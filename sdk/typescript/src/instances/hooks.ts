@@ -98,6 +98,7 @@ export class Hooks {
   }
 
   async #runLoad(entry: Entry, task: Task): Promise<Stateful> {
+    let loading: Promise<unknown> | undefined;
     try {
       return await this.during(entry, task, 'load', async () => {
         const { definition, declared } = this;
@@ -113,7 +114,8 @@ export class Hooks {
         bindLists(definition, instance);
         const ports = findPorts(definition, instance, declared);
         if (ports.length > 0) await this.#openPorts(entry, task, ports);
-        await instance.load?.();
+        loading = Promise.resolve(instance.load?.());
+        await loading;
         if (entry.ports?.isLost) throw new Error(lostPorts);
         const stray = entry.state?.discardStrayChange('load');
         if (stray) throw new StateError(stray);
@@ -125,9 +127,23 @@ export class Hooks {
       // The deletion of a key with a folder cancels its load, which isn't the class's fault.
       const isCancelled = entry.folder && task.signal.aborted && isCausedBy(cause, task.signal.reason);
       const error = isCancelled ? cause : this.reportFailure('load', entry, cause);
+      const { instance } = entry;
       await this.close(entry, task);
+      if (entry.isGivenUp && entry.resource && loading) void this.#closeAfter(loading, entry, instance);
       throw error;
     }
+  }
+
+  /** closeAfter runs `close` again when a load that was given up ends, because the load can have taken more memory since. */
+  async #closeAfter(loading: Promise<unknown>, entry: Entry, instance: Stateful | undefined): Promise<void> {
+    await Promise.allSettled([loading]);
+    const scope = new Scope(this.definition, this.log, entry.key, undefined, true);
+    try {
+      await scope.run(() => instance?.close?.());
+    } catch (cause) {
+      this.reportFailure('close', entry, cause);
+    }
+    scope.end();
   }
 
   /** awaitFolder makes a request about a folder, whose result is false if the key has left. A failure closes the entry. */
@@ -199,6 +215,7 @@ export class Hooks {
       // A method that the stop has interrupted has done half of its work, and starts again on another worker.
       const wasInterrupted = this.isStopping && task.signal.aborted;
       entry.needsRescue = !entry.isGivenUp && !wasInterrupted;
+      entry.ports?.noteCallEnd();
     }
   }
 
@@ -250,6 +267,7 @@ export class Hooks {
     const release = () => entry.resource?.release();
     if (closing) closing.then(release, release);
     else release();
+    entry.instance = undefined; // a timer or a connection that a shared method has created can still refer to the entry
     this.entries.delete(entry.key);
   }
 

@@ -15,7 +15,7 @@ import { lostFolder } from './held-folder.js';
 import { Hooks, parseLastCall } from './hooks.js';
 import { type FindStale, freeTimeoutSeconds, Leftovers } from './leftovers.js';
 import { LocalResources } from './local-resources.js';
-import { SharedCalls } from './shared-calls.js';
+import { SharedCalls, sharedGraceMs } from './shared-calls.js';
 import { hasCancelledStep } from './step.js';
 import { reportUnusedSteps } from './steps.js';
 import { StoredCalls } from './stored-calls.js';
@@ -76,7 +76,10 @@ export class Instances {
     this.#shared = new SharedCalls(definition, log, {
       findOpen: (task) => {
         const entry = this.#entries.get(task.key);
-        return entry?.isOpen && !entry.isGivenUp && entry.fence === this.#fences.ofTask(task) ? entry : undefined;
+        if (!entry?.isOpen || entry.isGivenUp || entry.fence !== this.#fences.ofTask(task)) return undefined;
+        // Beside a running call, the method gets the old instance. It may be the method that stops this call.
+        const mustReload = entry.ports?.needsReload && !this.#entries.queue.isBusy(task.key);
+        return mustReload ? undefined : entry;
       },
       loadOrWait: (task, method, change) => this.#loadOrWait(task, method, change),
     });
@@ -94,9 +97,10 @@ export class Instances {
     return this.#entries.get(key)?.instance;
   }
 
-  /** isOpen reports whether the key's instance is loaded, and hasn't begun to leave. */
-  isOpen(key: string): boolean {
-    return !!this.#entries.get(key)?.isOpen;
+  /** admitsRequests reports whether the key's instance is loaded, hasn't begun to leave, and needs no reload. */
+  admitsRequests(key: string): boolean {
+    const entry = this.#entries.get(key);
+    return !!entry?.isOpen && !entry.ports?.needsReload;
   }
 
   /** isClaiming reports whether the key waits for the answer to the claim of its resource. */
@@ -210,14 +214,16 @@ export class Instances {
       const needsRenewal = this.#fences.needsRenewal(task);
       // A failure of a method with the option save must not lose the changes of earlier calls.
       const couldLoseChanges = old.hasChanges && (method.save || needsRenewal);
-      const needsSuccessor = old.isGivenUp || old.ports?.isLost;
       try {
-        if (needsSuccessor || couldLoseChanges) await this.#hooks.save(old, task);
+        if (old.isGivenUp) await this.#hooks.save(old, task);
+        else if (old.ports?.needsReload) await this.#closeForPorts(old, task);
+        else if (couldLoseChanges) await this.#hooks.save(old, task);
       } catch (error) {
-        if (method.save || old.isGivenUp) throw error;
+        const isUseless = method === this.declared.loadMethod && old.ports?.needsReload;
+        if (method.save || old.isGivenUp || isUseless) throw error;
         return old; // this method may repair what can't be saved
       }
-      if (!needsSuccessor && !needsRenewal) return old;
+      if (this.#entries.has(key) && !old.isGivenUp && !needsRenewal) return old;
     }
     this.#refuseOutdated(task);
     if (old) await this.#dropOutdated(old, task); // a saved instance has no changes to report
@@ -236,6 +242,21 @@ export class Instances {
     const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused, ...flags };
     this.#entries.set(key, entry);
     return entry;
+  }
+
+  /** closeForPorts saves and closes an instance that has lost its server or its numbers. After a failed save, it stays. */
+  async #closeForPorts(entry: Entry, task: Task): Promise<void> {
+    entry.hasChanges = true; // requests can have changed the instance without a method
+    await this.#hooks.dismissShared(entry, sharedGraceMs);
+    try {
+      await this.#hooks.save(entry, task);
+    } catch (error) {
+      if (!givesUpChanges(error)) {
+        this.#hooks.open(entry);
+        throw error;
+      }
+    }
+    await this.#hooks.drop(entry, 'save has failed', task);
   }
 
   /** dropOutdated closes an instance with a lower fence. The deletion of a folder raises the fence, and leaves nothing to save. */

@@ -56,7 +56,10 @@ export class Leftovers {
       for (const { key, fence } of await this.findStale([...candidates, ...onlyFences])) {
         const entry = this.entries.get(key);
         const reason = 'its key has moved without a free run, or the cluster was restored';
-        if (entry?.fence === fence) entry.ports?.cancelStarts(reason);
+        if (entry?.fence === fence) {
+          entry.ports?.cancelStarts(reason);
+          this.entries.giveUpLoad(entry);
+        }
         // A load that waited for a busy key could wait for itself, or for a function that never returns.
         if (this.entries.queue.isBusy(key) || this.shared.isBusy(key)) continue;
         if (entry?.fence === fence) await this.entries.queue.run(key, () => this.hooks.drop(entry, reason));

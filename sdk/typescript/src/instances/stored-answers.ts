@@ -7,7 +7,6 @@ import { bareCommandToForget, timerHint } from './step-values.js';
 
 const maxNamed = 3;
 const noteStart = '\nNote: this attempt has got ';
-const noLaterStep = 'no later step, such as a fallback or an undo, depends on its';
 
 /** StoredAnswers remembers the stored errors and the earlier calls that an attempt has got, to explain why a retry can't help. */
 export class StoredAnswers {
@@ -36,34 +35,40 @@ export class StoredAnswers {
     const [step, call] = [steps.at(-1), calls.at(-1)];
     if (!step && !call) return '';
     const { isTimer } = this.scope.task as Task;
-    const answers = [
-      step &&
-        `the stored error of the step ${list(steps.map(({ name }) => showStep(name)))}, whose function didn't run again`,
-      call &&
-        `the earlier outcome of the call ${list(calls.map(([runId, title]) => `${title} (run ${runId})`))}, which wasn't made again`,
-    ];
-    const option = steps.every(({ isAtMostOnce }) => isAtMostOnce) ? '' : '{ independent: true } or ';
+    const stepNames = steps.map(({ name }) => showStep(name));
+    const callNames = calls.map(([runId, title]) => `${title} (run ${runId})`);
+    const answers = [listAnswers('stored error', 'step', stepNames), listAnswers('earlier outcome', 'call', callNames)];
+    const isOptionUseful = !!call || !steps.every(({ isAtMostOnce }) => isAtMostOnce);
+    const cures = [
+      isOptionUseful && `{ independent: true }${call ? ' (for a failed call, on a step around it)' : ''}`,
+      step && bareCommandToForget(step, this.scope),
+      call && bareCommandToForget({ runId: call[0] }, this.scope),
+    ].filter((cure) => typeof cure === 'string');
+    const work = call ? (step ? 'work' : 'call') : 'step';
     // The safe ways come first, because the others can repeat a payment.
     const sentences = [
-      answers.filter(Boolean).join(', and '),
+      `${answers.filter(Boolean).join(', and ')}, which didn't run again`,
       'If the failure has another cause, a retry is enough',
-      isTimer && 'To start from the top, set the timer again and return',
-      isTimer && call && 'To poll, call a shared method',
+      isTimer && `To start over, set the timer again and return${call ? '; to poll, call a shared method' : ''}`,
       steps.some(({ isAtMostOnce }) => isAtMostOnce) && `An at-most-once step ${repeatsEffect}`,
-      step &&
-        `Use ${option}${bareCommandToForget(step, this.scope)} only if the step has had no effect and ${noLaterStep} error`,
-      call && `The call ${repeatsEffect}`,
-      call &&
-        `Use ${bareCommandToForget({ runId: call[0] }, this.scope)}, or a step with { independent: true } around a call ` +
-          `that fails, only if it has had no effect and ${noLaterStep} outcome`,
+      `Use ${join(cures, 'or')} only if the ${work} has had no effect ` +
+        `and no later step, such as a fallback or an undo, depends on its ${call ? 'outcome' : 'error'}`,
       timerHint(this.scope),
     ];
     return `${noteStart}${sentences.filter(Boolean).join('. ')}.`;
   }
 }
 
-function list(names: readonly string[]): string {
-  return names.slice(-maxNamed).join(', ') + (names.length > maxNamed ? ` and ${names.length - maxNamed} more` : '');
+/** listAnswers returns a text such as "the stored errors of the steps 'card' and 'mail'", or an empty text without names. */
+function listAnswers(answer: string, kind: string, names: readonly string[]): string {
+  if (names.length === 0) return '';
+  const plural = names.length > 1 ? 's' : '';
+  const more = names.length > maxNamed ? [`${names.length - maxNamed} more`] : [];
+  return `the ${answer}${plural} of the ${kind}${plural} ${join([...names.slice(-maxNamed), ...more], 'and')}`;
+}
+
+function join(texts: readonly string[], word: string): string {
+  return texts.length > 1 ? `${texts.slice(0, -1).join(', ')} ${word} ${texts.at(-1)}` : texts.join('');
 }
 
 /** withNote appends a note to a reason, in place of the notes of the calls whose failures the reason quotes. */

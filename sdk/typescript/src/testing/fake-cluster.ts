@@ -15,6 +15,7 @@ import {
   toMilliseconds,
 } from '../base/options.js';
 import type { Context } from '../base/sdk-types.js';
+import { stackOf } from '../base/stack.js';
 import { decodeValue, type Envelope } from '../base/values.js';
 import {
   type Address,
@@ -78,6 +79,7 @@ const maxRounds = 10_000;
  * A ticket has its claims, but no signature and no address, so no browser can use it.
  * A Folder is a temporary directory. It outlives `release` and `killWorker`, and is deleted with its key, or by `stop`.
  * A Port has a real number and a real process. `createUrl` loads the key, and returns that server's own address.
+ * Instead of a request, it starts a process again that has ended, and waits until it listens, or rejects with its output.
  * A Resource has no limit: its function runs before each load, and each key gets its amount.
  */
 export class FakeCluster {
@@ -356,14 +358,16 @@ export class FakeCluster {
 
   async #createUrl(definition: Definition, { key, port }: UrlRequest): Promise<string> {
     const [{ title }, method] = [definition, this.#spaceOf(definition).instances.declared.loadMethod];
-    // A method of the key would wait for itself.
-    if (method && !this.#spaceOf(definition).instances.isOpen(key) && !isInsideKey(definition, key)) {
+    const isOutside = !isInsideKey(definition, key); // a method of the key would wait for itself
+    if (method && isOutside && !this.#spaceOf(definition).instances.admitsRequests(key)) {
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined };
       await this.#startOnce({ definition, method, key, input: undefined, ...options }).result();
     }
-    const numbers = this.#spaceOf(definition).ports.numbers.get(key) ?? {};
-    if (Object.hasOwn(numbers, port)) return `http://127.0.0.1:${numbers[port]}/`;
-    const names = Object.keys(numbers).join(', ');
+    const ports = this.#spaceOf(definition).ports.byKey.get(key);
+    const found = ports?.get(port);
+    if (found && isOutside) await found.waitForServer();
+    if (found) return `http://127.0.0.1:${found.number}/`;
+    const names = [...(ports?.keys() ?? [])].sort().join(', ');
     throw invalid(`createUrl of ${title}`, 'port', port, names ? `one of ${names}` : 'a Port, but the class has none');
   }
 
@@ -571,6 +575,7 @@ export class FakeCluster {
             reason,
             error instanceof TimeoutError ? codes.timeout : code,
           );
+          stackOf(error); // until V8 has formatted a stack, its frames keep the instance in memory
           return Object.assign(failure, { cause: error });
         }
         call.requeue();

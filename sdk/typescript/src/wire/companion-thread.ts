@@ -18,6 +18,7 @@ export interface Answer {
   is_new?: boolean;
   is_stale?: boolean;
   numbers?: Record<string, number>;
+  output?: string;
   error?: string;
   is_final?: boolean;
 }
@@ -32,6 +33,8 @@ export interface Notice {
   answer?: Answer;
   /** The ID of a folder or of an instance's ports that a restarted companion couldn't restore. */
   lost?: number;
+  /** The ID of an instance's ports, one of whose servers has ended after `load` had awaited it. */
+  ended?: number;
   /** The reason why the worker gets no companion. */
   absence?: string;
   /** The reason why restarts are delayed. */
@@ -42,7 +45,7 @@ export interface Notice {
 interface PortState {
   name: string;
   number?: number;
-  /** The command of the latest start, if that has succeeded. */
+  /** The command of the latest start, unless a new companion gets the line of that start. */
   start?: Line | undefined;
 }
 
@@ -92,6 +95,9 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
   const folders = new Map<unknown, { fields: Line; request: Line | undefined }>();
   /** By ID, from the answer to `open_ports` until `close_ports`. */
   const instances = new Map<unknown, PortsState>();
+  /** The instances that have lost a server of their `load`. They are never ready again. */
+  const serverless = new WeakSet<PortsState>();
+  const latestStarts = new WeakMap<PortState, Line>();
   /** By ID, in the order of their lines. */
   const portRequests = new Map<unknown, PortsRequest>();
 
@@ -152,14 +158,27 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
     },
 
     rememberPorts(line: Line): void {
-      const fields = (line.open_ports || line.start || line.drain_ports || line.close_ports || {}) as Line;
+      const fields = (line.open_ports ||
+        line.start ||
+        line.port_output ||
+        line.drain_ports ||
+        line.close_ports ||
+        {}) as Line;
       const id = line.ports_ready || fields.instance || fields.id;
       const instance = instances.get(id);
       const cancelled = portRequests.get(line.cancel_start);
-      if (cancelled) cancelled.isCancelled = true;
-      if (instance && (line.ports_ready || line.drain_ports)) instance.is_ready = !line.drain_ports;
+      if (cancelled) {
+        cancelled.isCancelled = true;
+        steps.rememberStart(cancelled.line.start as Line, false);
+      }
+      if (instance && (line.ports_ready || line.drain_ports)) {
+        instance.is_ready = !line.drain_ports && !serverless.has(instance);
+      }
       const replaced = line.start ? instance?.ports.find((one) => one.name === fields.port) : undefined;
-      if (replaced) replaced.start = undefined;
+      if (replaced) {
+        replaced.start = undefined;
+        latestStarts.set(replaced, fields);
+      }
       if (line.close_ports) instances.delete(id);
       if (line.close_ports || line.ports_ready) {
         // A repeated drain would undo ports_ready, and a repeated start would follow the close.
@@ -170,15 +189,18 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
       if (fields.id) portRequests.set(fields.id, { line, instance: id });
     },
 
+    rememberStart(start: Line, hasSucceeded: boolean): void {
+      const started = instances.get(start.instance)?.ports.find((one) => latestStarts.get(one) === start);
+      const isInLoad = hasSucceeded && start.in_load;
+      if (started) started.start = { arguments: start.arguments, cwd: start.cwd, env: start.env, in_load: isInLoad };
+    },
+
     rememberPortsAnswer(answer: Answer): void {
       const line = portRequests.get(answer.id)?.line;
       portRequests.delete(answer.id);
-      if (!line || answer.error) return;
-      const start = line.start as Line | undefined;
-      const opened = line.open_ports as PortsState | undefined;
-      const started = instances.get(start?.instance)?.ports.find((one) => one.name === start?.port);
-      if (start && started) started.start = { arguments: start.arguments, cwd: start.cwd, env: start.env };
-      if (!opened) return;
+      if (line?.start) steps.rememberStart(line.start as Line, !answer.error);
+      const opened = line?.open_ports as PortsState | undefined;
+      if (!opened || answer.error) return;
       opened.ports.forEach((one) => {
         one.number = answer.numbers?.[one.name] as number;
       });
@@ -187,7 +209,7 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
 
     receive(line: string): void {
       try {
-        const { name, resume, warning, info, disk, disk_error: diskError, answer, lost } = JSON.parse(line);
+        const { name, resume, warning, info, disk, disk_error: diskError, answer, lost, ended } = JSON.parse(line);
         if (resume) firstLine.resume = resume;
         if (firstLine.disk ? disk : resume) hasAnswered = true;
         const answered = answer && folders.get(answer.id);
@@ -196,7 +218,12 @@ export function supervise(load: (name: string) => unknown, port: MessagePort, la
         if (answer) steps.rememberPortsAnswer(answer);
         folders.delete(lost);
         instances.delete(lost);
-        port.postMessage({ name, warning, info, disk, diskError, answer, lost } satisfies Notice);
+        const instance = instances.get(ended);
+        if (instance) {
+          serverless.add(instance);
+          instance.is_ready = false;
+        }
+        port.postMessage({ name, warning, info, disk, diskError, answer, lost, ended } satisfies Notice);
       } catch {
         // Another program can print anything.
       }

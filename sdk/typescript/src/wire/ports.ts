@@ -12,7 +12,7 @@ const closeMs = 15_000;
  * tunnels. If it dies, the thread that restarts it restores the instances, and repeats the unanswered lines.
  */
 export class Ports {
-  readonly #open = new Map<number, { lose(): void; close(): Promise<void> }>();
+  readonly #open = new Map<number, { lose(): void; close(): Promise<void>; hasLostServer: boolean }>();
   #hasStopped = false;
   /** By the ID of the request. */
   readonly #waiting = new Map<number, { instance: number; answer(answer: Answer): void }>();
@@ -27,6 +27,7 @@ export class Ports {
     if (this.#hasStopped) throw new Error("can't open its ports: the worker has stopped");
     const instance = nextId();
     let closing: Promise<void> | undefined;
+    let isLoading = true;
     const ask = (id: number, line: Line) =>
       new Promise<Answer>((answer) => {
         this.#waiting.set(id, { instance, answer });
@@ -47,37 +48,48 @@ export class Ports {
       closing ??= end();
       return closing;
     };
-    this.#open.set(instance, { lose: onLost, close });
-    const specs = ports.map(({ name, graceMs }) => ({ name, grace_ms: graceMs }));
+    const open = { lose: onLost, close, hasLostServer: false };
+    this.#open.set(instance, open);
+    const specs = ports.map(({ name, graceMs, address }) => ({ name, grace_ms: graceMs, address }));
     const opening = ask(instance, {
       open_ports: { id: instance, space, key, fence, folder: folder?.id ?? 0, ports: specs },
     });
     return {
       numbers: opening.then((answer) => throwIfFailed(answer).numbers ?? {}),
-      start: async (port, command, signals) => {
+      hasLostServer: () => open.hasLostServer,
+      start: async (port, command, wait, signals) => {
         if (closing) throw new Error('the instance is closed');
         const id = nextId();
-        const answer = await untilAborted(request('start', { port, ...command }, id), signals).catch(
-          (error: unknown) => {
-            if (this.#waiting.delete(id)) this.send({ cancel_start: id });
-            throw error;
-          },
-        );
+        const starting = request('start', { port, ...command, no_wait: !wait, in_load: wait && isLoading }, id);
+        const answer = await untilAborted(starting, signals).catch((error: unknown) => {
+          if (this.#waiting.delete(id) && wait) this.send({ cancel_start: id });
+          throw error;
+        });
         throwIfFailed(answer);
       },
+      readOutput: async (port) => {
+        if (closing) throw new Error('the instance is closed');
+        return throwIfFailed(await request('port_output', { port })).output ?? '';
+      },
+      noteCallEnd: () => this.send({ call_ended: instance }),
       // The thread answers when it has written the line, so that the report of the call can't overtake it.
-      admit: async () => void (closing || (await ask(instance, { ports_ready: instance }))),
+      admit: async () => {
+        isLoading = false;
+        if (!closing) await ask(instance, { ports_ready: instance });
+      },
       drain: async (timeoutMs) => void (closing || (await request('drain_ports', { timeout_ms: timeoutMs }))),
       close,
     };
   }
 
-  receive({ answer, lost }: Notice): void {
+  receive({ answer, lost, ended }: Notice): void {
     if (answer) {
       this.#waiting.get(answer.id)?.answer(answer);
       this.#waiting.delete(answer.id);
     }
     if (lost) this.#open.get(lost)?.lose();
+    const serverless = ended && this.#open.get(ended);
+    if (serverless) serverless.hasLostServer = true;
   }
 
   /** stop ends the processes of the instances that are still open, because their methods haven't returned. */

@@ -191,6 +191,9 @@ async function execute(instance, own, { do: action, text, call, steps = [], body
       const { arguments: command, ...options } = JSON.parse(text);
       return instance.web.start(command, { cwd: instance.folder?.path, ...options });
     }
+    case 'output':
+      writeFileSync(fileOf(key, 'output.new'), await instance.web.output());
+      return renameSync(fileOf(key, 'output.new'), fileOf(key, 'output'));
     case 'connect': {
       const socket = connect(instance.web.number, '127.0.0.1');
       await once(socket, 'connect');
@@ -582,9 +585,9 @@ function withFolder(Base) {
   };
 }
 
-function withPorts(Base) {
+function withPorts(Base, address) {
   return class extends Base {
-    web = new limpet.Port();
+    web = new limpet.Port({ address });
     own = new limpet.Port();
     close() {
       this.server?.close();
@@ -619,7 +622,7 @@ function declare(name) {
   const hasLiveMethods = mode === 'caller' || isLive(name);
   let declared = hasLiveMethods ? liveClass(type, options) : [type, options];
   if (name.includes('folder')) declared[0] = withFolder(declared[0]);
-  if (name.includes('ports')) declared[0] = withPorts(declared[0]);
+  if (name.includes('ports')) declared[0] = withPorts(declared[0], name.includes('public') ? 'public' : undefined);
   if (name.includes('portsidle')) declared[1].idle = '2s';
   if (name.includes('sized')) declared = sizedClass(...declared);
   if (name.includes('bare')) declared = bareClass(name);
