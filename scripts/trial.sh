@@ -82,6 +82,13 @@ folders) # 200 git checkouts under faults, and cleaning up (4 min)
 	. tests/hatchet/driver/env.sh
 	PYTHONPATH=$PYTHONPATH:$cache/pytest "$python" -m pytest -v -p no:cacheprovider --basetemp "$cache/folders" tests/libraries/contract/folder_trial.py "$@"
 	;;
+slow-loads) # two models behind ports that load for 70 s each, with room for one (3 min)
+	need limpet python probes
+	scripts/install-sdks.sh --newest
+	# shellcheck source=../tests/hatchet/driver/env.sh
+	. tests/hatchet/driver/env.sh
+	PYTHONPATH=$PYTHONPATH:$cache/pytest "$python" -m pytest -v -p no:cacheprovider tests/libraries/contract/slow_load_trial.py "$@"
+	;;
 ports) # Vite, Jupyter, Playwright, git and OpenAI's client at ports
 	need limpet uv node chromium git=git
 	scripts/port-trial.sh programs "$@"

@@ -54,7 +54,8 @@ the variable WITHOUT_OPTIONS is set.
 A stored class with "folder" in its name has a SOFT folder.
 
 A class with "ports" in its name has the ports web and own. It is plain, or stored with a folder. With "portsidle", it
-has idle 2s. The caller's operation "url" returns the address for port and user, and "ticket" also accepts ports.
+has idle 2s, and with "public", web has that address. The caller's operation "url" returns the address for port and
+user, and "ticket" also accepts ports.
 
 A class with "sized" in its name has the resource gpu. If it is stored, each key needs 14. Otherwise it has room for ten
 keys, and its function creates KEY.asked and returns the number in KEY.amount, or fails with "no size" without that
@@ -135,9 +136,10 @@ def step(do, text="", call=None, steps=()):
     write NAME      creates an empty file in the folder  path                appends the folder's path to "values"
     files           appends "new" if the folder is new, or else "kept", and then the sorted names of its files
 
-    A class with ports has three more steps. With a folder, it has only the first, and the folder is the default of cwd.
+    A class with ports has four more steps. With a folder, it has the first two, and the folder is the default of cwd.
 
-    serve JSON      starts the process of the port web, with "arguments", "env" and optionally "cwd"
+    serve JSON      starts the process of the port web, with "arguments", "env" and optionally "cwd" and "wait"
+    output          replaces KEY.output with that port's output
     connect         connects to that port, and appends "connected" to KEY.events
     listen          answers requests at the port own with "KEY FENCE", in the worker's process, until close
 

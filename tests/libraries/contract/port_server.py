@@ -2,7 +2,8 @@
 
 FILES is the prefix of its key's files in the store. A request for /hold creates KEY.held, and is answered when KEY.go
 exists. The server appends "answered" to KEY.events before this answer, and "terminated" shortly after SIGTERM.
-With the argument "daemon", it starts a descendant in a session of its own.
+With the argument "daemon", it starts a descendant in a session of its own. With that or "closing", each answer
+ends its connection.
 """
 
 import json
@@ -41,10 +42,13 @@ class Handler(BaseHTTPRequestHandler):
                 time.sleep(0.01)
             note("answered")
         process = {"pid": os.getpid(), "daemon": daemon and daemon.pid, "cwd": os.getcwd(), "env": dict(os.environ)}
-        body = json.dumps({**process, "path": self.path, "user": self.headers["Limpet-User"]}).encode()
+        request = {"path": self.path, "user": self.headers["Limpet-User"], "host": self.headers["Host"]}
+        body = json.dumps(process | request).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
-        if daemon:  # these servers get killed, and a request on a pooled connection would then fail
+        if (
+            daemon or "closing" in sys.argv
+        ):  # these servers get killed, and a request on a pooled connection would then fail
             self.send_header("Connection", "close")
         self.end_headers()
         self.wfile.write(body)

@@ -627,9 +627,9 @@ def add_folder(base):
     return FolderProbe
 
 
-def add_ports(base):
+def add_ports(base, options):
     class PortProbe(base):
-        web, own = limpet.Port(), limpet.Port()
+        web, own = limpet.Port(**options), limpet.Port()
         _server = None
 
         async def close(self) -> None:
@@ -642,6 +642,9 @@ def add_ports(base):
                 case "serve":
                     folder = {"cwd": self.folder.path} if hasattr(self, "folder") else {}
                     await self.web.start(**(folder | json.loads(text)))
+                case "output":
+                    file_of(self.key, "output.new").write_text(await self.web.output(), encoding="utf-8")
+                    file_of(self.key, "output.new").replace(file_of(self.key, "output"))
                 case "connect":
                     (await asyncio.open_connection("127.0.0.1", self.web.number))[1].close()
                     note(self.key, "connected")
@@ -708,7 +711,7 @@ def declare(name):
         base = add_folder(base)
     if "ports" in name:
         options |= {"idle": "2s"} if "idle" in name else {}
-        base = add_ports(base)
+        base = add_ports(base, {"address": "public"} if "public" in name else {})
     if "sized" in name:
         options |= {"max_keys": 10} if base is Probe else {}
         base = add_resource(base, read_amount if base is Probe else 14)

@@ -17,9 +17,9 @@ from typing import NamedTuple
 from urllib.parse import quote, urlsplit
 
 import pytest
-from driver import WAIT_SECONDS, probe, step, unique_class, wait_until
+from driver import WAIT_SECONDS, Failure, probe, step, unique_class, wait_until
 from limpet._base._settings import read_claims
-from test_companion import is_running, processes_of
+from test_companion import is_running, processes_of, read_proc
 from test_live import begin_stop
 
 SERVER = [sys.executable, "-S", str(Path(__file__).with_name("port_server.py"))]
@@ -85,6 +85,43 @@ def serve_in_next_load(key, *arguments, **options):
 
 def wait_for_end(*pids):
     wait_until(lambda: not any(map(is_running, pids)), "the processes ended")
+
+
+def after_script(script):
+    """Returns a program that runs a line of shell, and then becomes the server."""
+    return ["sh", "-c", f'{script}; exec "$@"', "sh", *SERVER]
+
+
+# It fails as long as KEY.broken exists.
+FRAGILE = after_script('if [ -e "$FILES"broken ]; then echo "bad edit in $KEY" >&2; exit 3; fi')
+
+
+def error_of(request_to, key):
+    """Returns the text with which a request is refused. A fake has no proxy, so its create_url fails instead."""
+    try:
+        answer = request_to(key)
+    except Failure as failure:
+        return failure.reason
+    assert answer.status == 502, answer.text
+    return answer.text
+
+
+def output_of(caller, key):
+    caller.lines(key, "run", step("output"))
+    return key.file("output").read_text(encoding="utf-8")
+
+
+def crash(facts):
+    """Kills a server, and waits until its parent can know that. Python's fake leaves a zombie until it looks."""
+
+    def has_exited():
+        if not (status := read_proc(f"{facts['pid']}/status")):
+            return True
+        parent = read_proc(f"{status.partition('PPid:')[2].split()[0]}/cmdline")
+        return "probe.py" in parent and "(zombie)" in status and "Threads:\t1\n" in status
+
+    os.kill(facts["pid"], signal.SIGKILL)
+    wait_until(has_exited, "the server ended")
 
 
 def test_requests_load_their_key_once_and_reach_its_instance(bed, key, request_to, threads):
@@ -177,13 +214,127 @@ def test_requests_that_reach_no_server_say_why(key, request_to):
     assert unknown.status == 404 and "own" in unknown.text and "web" in unknown.text
 
 
-@pytest.mark.needs_nodes
-def test_next_request_starts_a_crashed_server_again(key, request_to):
-    first = request_to(serve_in_next_load(key, "daemon")).facts()
-    os.kill(first["pid"], signal.SIGKILL)
-    wait_for_end(first["pid"], first["daemon"])
+def test_broken_server_leaves_its_key_usable(one_caller, key, request_to):
+    key.file("broken").touch()
+    serve_in_next_load(key, program=FRAGILE, wait=False)
+    written, ended = output_of(one_caller, key).splitlines()
+    assert written == f"bad edit in {key.key}" and ended.startswith("limpet: ") and "status 3" in ended
+    assert written in error_of(request_to, key)
+    key.file("broken").unlink()
+    one_caller.lines(key, "run")  # such as the call that has repaired the file
+    assert request_to(key).status == 200 and key.events() == ["load"]
+
+
+@pytest.mark.parametrize("missing", ["program", "cwd"])
+def test_missing_files_fail_the_port_and_not_the_start(one_caller, key, request_to, tmp_path, missing):
+    path = tmp_path / "deleted"
+    options = {"program": [str(path), *SERVER[1:]]} if missing == "program" else {"cwd": str(path)}
+    serve_in_next_load(key, wait=False, **options)
+    assert str(path) in output_of(one_caller, key) and str(path) in error_of(request_to, key)
+    path.symlink_to(SERVER[0] if missing == "program" else tmp_path)
+    one_caller.lines(key, "run")
+    assert request_to(key).status == 200 and key.events() == ["load"]
+
+
+def test_request_waits_for_a_server_that_a_cancelled_call_has_not_awaited(one_caller, key, request_to, threads):
+    slow = after_script('echo $$ >>"$FILES"pids; until [ -e "$FILES"listen ]; do sleep 0.01; done')
+    steps = serve(key, program=slow, wait=False), step("mark", "started"), step("wait", "never")
+    run = one_caller.ask("start", key.request("run", *steps))
+    key.wait_for("started")
+    one_caller.ask("cancel", run=run)
+    waiting = threads.submit(request_to, key)
+    one_caller.lines(key, "run")
+    assert not waiting.done()
+    key.file("listen").touch()
+    assert waiting.result().facts()["pid"] == int(key.file("pids").read_text())
+
+
+def test_request_repeats_an_awaited_start_that_has_failed(one_caller, key, request_to):
+    key.file("broken").touch()
+    assert "bad edit" in one_caller.failure("call", key.request("run", serve(key, program=FRAGILE))).reason
+    key.file("broken").unlink()
+    assert request_to(key).status == 200 and key.events() == ["load"]
+
+
+@pytest.mark.parametrize("way", ["without wait", "in a method"])
+def test_next_request_starts_a_crashed_server_again(one_caller, key, request_to, way):
+    serve_in_next_load(key, "closing", wait=way == "in a method")
+    if way == "in a method":
+        one_caller.lines(key, "run", serve(key, "closing"))
+    crash(first := request_to(key).facts())
     second = request_to(key).facts()
-    assert second["pid"] != first["pid"] and second["env"] == first["env"] and key.events() == ["load"]
+    assert second["pid"] != first["pid"] and second["env"] == first["env"]
+    assert [event for event in key.events() if event != "terminated"] == ["load"]
+
+
+@pytest.mark.needs_nodes
+def test_crashed_server_takes_its_descendants_along(key, request_to):
+    crash(first := request_to(serve_in_next_load(key, "daemon", wait=False)).facts())
+    wait_for_end(first["daemon"])
+
+
+def test_end_of_an_awaited_server_loads_the_instance_again_after_its_call(one_caller, key, request_to):
+    first = request_to(serve_in_next_load(key, "closing")).facts()
+    steps = step("mark", "began"), step("wait", "go"), step("output"), step("add", "unsaved")
+    running = one_caller.send("call", key.request("run", *steps))
+    key.wait_for("began")
+    key.set_steps("load", serve(key), step("connect"))
+    crash(first)
+    key.file("go").touch()
+    old = running.result(WAIT_SECONDS)
+    assert key.events() == ["load"]
+    assert request_to(key).facts()["pid"] != first["pid"]
+    assert key.events() == ["load", "save", "close", "load", "connected"]
+    new = one_caller.ask("call", key.request("run"))
+    assert new["lines"] == ["unsaved"] and int(new["fence"]) > int(old["fence"])
+
+
+def test_reload_keeps_the_folder_and_the_state(bed, language, one_caller, request_to):
+    bed.shared_worker(language, "storedfolderports")
+    key = serve_in_next_load(bed.key_of("storedfolderports" + language), "closing")
+    one_caller.lines(key, "run", step("add", "kept"))
+    first = request_to(key).facts()
+    Path(first["cwd"], "a").touch()
+    serve_in_next_load(key)
+    crash(first)
+    assert request_to(key).facts()["cwd"] == first["cwd"] and Path(first["cwd"], "a").exists()
+    assert one_caller.lines(key, "run") == ["kept"] and key.events() == ["load", "close", "load"]
+
+
+def test_load_can_replace_a_server_that_has_ended(one_caller, key, request_to):
+    first = serve(key, program=after_script('echo $$ >"$FILES"pid'))
+    key.set_steps("load", first, step("mark", "began"), step("wait", "go"), serve(key))
+    running = one_caller.send("call", key.request("run"))
+    key.wait_for("began")
+    crash({"pid": int(key.file("pid").read_text())})
+    key.file("go").touch()
+    running.result(WAIT_SECONDS)
+    assert request_to(key).status == 200 and key.events() == ["load"]
+
+
+def test_output_has_the_latest_whole_lines_of_all_processes(one_caller, key):
+    assert output_of(one_caller, key) == ""
+    noisy = serve(key, program=["sh", "-c", "seq 100000 130000; printf 'größer \\377'; exit 3"])
+    one_caller.failure("call", key.request("run", noisy))
+    one_caller.lines(key, "run", serve(key, program=after_script("echo second >&2"), wait=False))
+    *numbers, unfinished, ended, second = (output := output_of(one_caller, key)).splitlines()
+    assert (unfinished[:-1], ended[:8], second) == ("größer ", "limpet: ", "second")
+    assert numbers == [str(number) for number in range(130001 - len(numbers), 130001)]
+    assert 65000 < len(output) <= 65536
+
+
+def test_input_of_a_server_stays_open(key, request_to):
+    watches_input = after_script("timeout 0.1 cat; [ $? = 124 ] || exit 3")
+    assert request_to(serve_in_next_load(key, program=watches_input)).status == 200
+
+
+@pytest.mark.needs_nodes
+def test_server_sees_the_address_that_its_port_declares(bed, language, key, request_to):
+    local = request_to(serve_in_next_load(key)).facts()
+    assert local["host"] == f"127.0.0.1:{local['env']['PORT']}"
+    bed.shared_worker(language, "publicports")
+    public = request_to(serve_in_next_load(bed.key_of("publicports" + language))).facts()
+    assert public["host"] == urlsplit(bed.cluster.url).netloc
 
 
 @pytest.mark.needs_nodes
@@ -246,16 +397,21 @@ def test_killed_worker_leaves_no_process(bed, language, request_to, tmp_path, is
 
 @pytest.mark.needs_nodes
 @pytest.mark.languages("python", "typescript")
-def test_instance_outlives_a_killed_companion(bed, language, request_to):
+def test_killed_companion_reloads_only_the_instance_that_has_awaited_its_server(bed, language, request_to):
     worker = bed.shared_worker(language, "storedfolderports")
-    key = serve_in_next_load(bed.key_of("storedfolderports" + language), "daemon")
-    first = request_to(key).facts()
+    plain, awaited, broken = keys = [bed.key_of("storedfolderports" + language) for _ in range(3)]
+    broken.file("broken").touch()
+    assert "bad edit" in error_of(request_to, serve_in_next_load(broken, program=FRAGILE, wait=False))
+    before = [request_to(serve_in_next_load(key, "daemon", wait=key is awaited)).facts() for key in (plain, awaited)]
+    serve_in_next_load(awaited)
+    broken.file("broken").unlink()
     [companion] = processes_of(worker)
     os.kill(companion, signal.SIGKILL)
-    wait_for_end(first["pid"], first["daemon"])
-    second = request_to(key).facts()
-    assert second["pid"] != first["pid"] and (second["env"], second["cwd"]) == (first["env"], first["cwd"])
-    assert key.events() == ["load"]
+    wait_for_end(*(facts[name] for facts in before for name in ("pid", "daemon")))
+    after = [request_to(key).facts() for key in keys]
+    assert all(old["pid"] != new["pid"] and old["cwd"] == new["cwd"] for old, new in zip(before, after, strict=False))
+    assert after[0]["env"] == before[0]["env"]
+    assert [key.events() for key in keys] == [["load"], ["load", "close", "load"], ["load"]]
 
 
 @pytest.mark.slow

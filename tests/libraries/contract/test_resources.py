@@ -100,6 +100,19 @@ def test_just_enough_of_the_longest_idle_keys_close_before_the_load(one_caller, 
 
 
 @pytest.mark.needs_nodes
+def test_load_that_hangs_after_its_call_frees_its_amount_with_its_key(bed, language, one_caller, new_key):
+    hanging, other = new_key(14), new_key(14)
+    if language == "go":  # Go ends a Load only through its context
+        hanging.set_steps("load", step("wait", "never"))
+    else:
+        hanging.file("hold-load").touch()
+    run = one_caller.ask("start", hanging.request("run"))
+    hanging.wait_for_event("load")
+    one_caller.ask("cancel", run=run)
+    assert use(one_caller, other) == [14] and hanging.events() == ["load", "close"]
+
+
+@pytest.mark.needs_nodes
 def test_two_classes_share_a_resource(one_caller, new_key):
     plain, stored = new_key(14), new_key(prefix="storedsized")
     stored.share_events_with(plain)
