@@ -3,38 +3,40 @@
 import os
 import shutil
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import limpet
 from limpet.pydantic_ai import Chat, Durability
 from pydantic import Field
 from pydantic_ai import Agent, RunContext, ToolFailed
 from scripted_model import scripted_model
-from shell import run_shell, stop_shell
+from shell import FIRST_COMMIT, run_shell, stop_shell
 
 HERE = Path(__file__).resolve().parent
 VITE = HERE / "node_modules/.bin/vite"
 INSTRUCTIONS = """You edit a website in a git checkout. The user sees it live, so don't start a server.
 Vite serves index.html. Read a file before you replace it, commit each finished change, and answer briefly."""
-FIRST_COMMIT = """git init -q && git config user.name Coder && git config user.email coder@example.com &&
-git add -A && git commit -qm 'Start the site'"""
+
+
+class Site(NamedTuple):
+    checkout: Path
+    web: limpet.Port
+
+    def find_file(self, path: str) -> Path:
+        if not (file := (self.checkout / path).resolve()).is_relative_to(self.checkout.resolve()):
+            raise ValueError(f"path is {path!r}: must be inside the checkout")
+        return file
+
 
 model = os.environ.get("CODER_MODEL") or scripted_model
-agent = Agent[Path](model, name="coder", deps_type=Path, instructions=INSTRUCTIONS, capabilities=[Durability()])
-
-
-def find_file(checkout: Path, path: str) -> Path:
-    file = (checkout / path).resolve()
-    if not file.is_relative_to(checkout.resolve()):
-        raise ValueError(f"path is {path!r}: must be inside the checkout")
-    return file
+agent = Agent[Site](model, name="coder", deps_type=Site, instructions=INSTRUCTIONS, capabilities=[Durability()])
 
 
 @agent.tool
-async def read_file(ctx: RunContext[Path], path: str) -> str:
+async def read_file(ctx: RunContext[Site], path: str) -> str:
     """Returns the text of a file."""
     try:
-        if (file := find_file(ctx.deps, path)).stat().st_size > 200_000:
+        if (file := ctx.deps.find_file(path)).stat().st_size > 200_000:
             raise ValueError(f"{path} has more than 200 kB: read a part of it with run_command")
         return file.read_text(encoding="utf-8")
     except (OSError, ValueError) as error:
@@ -42,10 +44,10 @@ async def read_file(ctx: RunContext[Path], path: str) -> str:
 
 
 @agent.tool(sequential=True)  # If the worker dies during this tool, it runs again, with the same result.
-async def write_file(ctx: RunContext[Path], path: str, text: str) -> str:
+async def write_file(ctx: RunContext[Site], path: str, text: str) -> str:
     """Creates or replaces a whole file."""
     try:
-        (file := find_file(ctx.deps, path)).parent.mkdir(parents=True, exist_ok=True)
+        (file := ctx.deps.find_file(path)).parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text, encoding="utf-8")
     except (OSError, ValueError) as error:
         raise ToolFailed(str(error)) from error
@@ -53,12 +55,18 @@ async def write_file(ctx: RunContext[Path], path: str, text: str) -> str:
 
 
 @agent.tool(sequential=True, metadata={"limpet": {"at_most_once": True}})  # A command may not be safe to repeat.
-async def run_command(ctx: RunContext[Path], command: str) -> str:
+async def run_command(ctx: RunContext[Site], command: str) -> str:
     """Runs a shell command in the checkout for up to two minutes, and returns the end of its output."""
     try:
-        return await run_shell(command, ctx.deps, seconds=120, name=limpet.current_call_id())
+        return await run_shell(command, ctx.deps.checkout, seconds=120, name=limpet.current_call_id())
     except (OSError, ValueError) as error:
         raise ToolFailed(str(error)) from error
+
+
+@agent.tool
+async def read_server_output(ctx: RunContext[Site]) -> str:
+    """Returns the last lines of the dev server. If it has ended, it starts again when the user reloads the preview."""
+    return (await ctx.deps.web.output())[-4000:]
 
 
 app = limpet.App()
@@ -75,12 +83,12 @@ class Project(Chat[dict[str, Any]]):
             shutil.copytree(HERE / "starter", self.folder.path, dirs_exist_ok=True)  # or clone a repository
             await run_shell(FIRST_COMMIT, self.folder.path, seconds=30)
         (self.folder.path / ".git/index.lock").unlink(missing_ok=True)  # A killed git leaves its lock.
-        port = str(self.web.number)
-        await self.web.start([VITE, "--host", "127.0.0.1", "--strictPort", "--port", port], cwd=self.folder.path)
+        vite = [VITE, "--host", "127.0.0.1", "--strictPort", "--port", str(self.web.number)]
+        await self.web.start(vite, cwd=self.folder.path, wait=False)  # A broken server mustn't lock the agent out.
 
     @property
     def run_options(self) -> dict[str, Any]:
-        return {"deps": self.folder.path}
+        return {"deps": Site(self.folder.path, self.web)}
 
     @limpet.method(shared=True)
     async def stop(self, run_id: Annotated[str, Field(max_length=256)]) -> None:

@@ -18,7 +18,8 @@ COLORS = {
     "pink": "#c2327a",
 }
 HELP = f"""I only follow a script. Ask me for a bakery, for opening hours, or for a color ({", ".join(COLORS)}). \
-I also understand "Undo", and "Run" followed by a shell command. For a real model, set CODER_MODEL."""
+I also understand "Break", "Repair", "Undo", and "Run" followed by a shell command. \
+For a real model, set CODER_MODEL."""
 HEADER = """<header>
     <h1>Low Tide Bakery</h1>
     <p>Bread from a slow dough, out of the oven at seven.</p>
@@ -35,6 +36,8 @@ HOURS = """<section id="hours">
       <h2>Opening hours</h2>
       <p>Tuesday to Sunday, from 7 until the shelves are empty.</p>
     </section>"""
+
+BROKEN_CONFIG = "export default { clearScreen: false\n"
 
 
 @dataclass
@@ -82,6 +85,19 @@ def script_for(request: str) -> Script:
         if len(commits) == 2:
             yield run("", "git reset --hard HEAD~")
         yield Reply(f'I have taken back "{commits[0]}".' if len(commits) == 2 else "There is nothing to undo.")
+    elif "break" in words:
+        yield write("I'll leave out a brace.", "vite.config.js", BROKEN_CONFIG)
+        yield Reply("The dev server will fail at its next start.")
+    elif "repair" in words:
+        output = yield Reply("I'll see what the dev server says.", "read_server_output")
+        if (
+            "vite.config.js" in output
+            and (yield read("It can't load its settings.", "vite.config.js")) == BROKEN_CONFIG
+        ):
+            yield write("A brace is missing.", "vite.config.js", BROKEN_CONFIG.rstrip() + " }\n")
+            yield Reply("I have repaired the settings. Reload the preview.")
+        else:
+            yield Reply("I have found nothing that I can repair.")
     elif "bakery" in words:
         page = yield read("I'll see what the page has so far.", "index.html")
         page = re.sub(r"<header>.*</header>", HEADER, page, flags=re.DOTALL)

@@ -9,6 +9,8 @@ from collections import deque
 from pathlib import Path
 
 MAX_OUTPUT_BYTES = 20_000
+FIRST_COMMIT = """git init -q && git config user.name Coder && git config user.email coder@example.com &&
+git add -A && git commit -qm 'Start the site'"""
 
 # The input of this script is a pipe from the worker, so it ends if the worker is killed. The script then kills its
 # process group. Otherwise, the command would go on changing files that the project's next instance already has.

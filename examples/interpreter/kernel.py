@@ -59,12 +59,16 @@ class Kernel:
         connection: Any = {"ip": "127.0.0.1", "shell_port": self.shell.number, "iopub_port": self.iopub.number, **keys}
         self.folder.chmod(0o700)
         (file := self.folder / ".kernel.json").write_text(json.dumps(connection))
-        await self.shell.start([*COMMAND, "-f", file, *OPTIONS], cwd=self.folder)
+        # If load waited here, the kernel's death would load a new instance, and no call would report the loss.
+        await self.shell.start([*COMMAND, "-f", file, *OPTIONS], cwd=self.folder, wait=False)
 
         self.client = AsyncKernelClient()
         self.cleanup.callback(self.client.context.destroy, linger=0)
         self.client.load_connection_info(connection)
-        await self.client.wait_for_ready(timeout=60)
+        try:
+            await self.client.wait_for_ready(timeout=60)
+        except RuntimeError as error:
+            raise OSError(f"the kernel hasn't started: {(await self.shell.output())[-4000:]}") from error
         allow_imports = "__import__('sys').path.append('')"  # so that cells can import the session's files
         question = {"pid": "__import__('os').getpid()"}
         reply = await self.client.execute(allow_imports, silent=True, user_expressions=question, reply=True, timeout=60)

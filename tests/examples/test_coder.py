@@ -174,6 +174,34 @@ def test_the_project_returns_after_each_fault(bed: Testbed, chromium: Browser) -
     other.expect_preview("A new site", [], GRAY)
 
 
+def test_the_agent_repairs_a_server_that_it_has_broken(bed: Testbed, chromium: Browser) -> None:
+    disk = bed.directory / "disk"
+    start_worker(bed, "coder-5")
+    tab = Tab(chromium, start_backend(bed), "broken")
+    tab.expect_preview("A new site", [], GRAY)
+    tab.say("Break the server")
+    edit = ["I'll leave out a brace.", "write_file vite.config.js"]
+    tab.expect_turn("Break the server", *edit, "The dev server will fail at its next start.")
+
+    # The key leaves memory. Its next instance has no server, but it has its conversation.
+    tab.page.goto("about:blank")
+    bed.cluster.ask("key", "release", "project/broken")
+    until("the end of Vite", PATIENCE, lambda: not processes_in(disk))
+    with tab.page.expect_response(lambda answer: answer.status == 502) as refused:
+        tab.page.goto(tab.url)
+    assert "vite.config.js" not in refused.value.text()  # the page has only a ticket
+    tab.expect_chat()
+
+    tab.say("Repair it")
+    search = ["I'll see what the dev server says.", "read_server_output", "It can't load its settings."]
+    edit = ["read_file vite.config.js", "A brace is missing.", "write_file vite.config.js"]
+    tab.expect_turn("Repair it", *search, *edit, "I have repaired the settings. Reload the preview.")
+    tab.page.screenshot(path=bed.directory / "repaired.png")
+    with tab.connecting():
+        tab.page.get_by_role("button", name="Reload").click()
+    tab.expect_preview("A new site", [], GRAY)
+
+
 def test_make_coder_starts_everything(bed: Testbed, chromium: Browser) -> None:
     data, port = bed.directory / "data", bed.cluster.base_port + 30
     flags = f"ARGS=--data-dir {data} --nodes 1 --base-port {port + 1}"

@@ -20,7 +20,7 @@ def coder(monkeypatch: pytest.MonkeyPatch):
 
 
 def use(tool, checkout: Path, *arguments: str) -> str:
-    return asyncio.run(tool(SimpleNamespace(deps=checkout), *arguments))
+    return asyncio.run(tool(SimpleNamespace(deps=importlib.import_module("coder").Site(checkout, None)), *arguments))
 
 
 def test_files_keep_their_text(coder, tmp_path: Path) -> None:
