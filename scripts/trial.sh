@@ -93,6 +93,12 @@ ports) # Vite, Jupyter, Playwright, git and OpenAI's client at ports
 	need limpet uv node chromium git=git
 	scripts/port-trial.sh programs "$@"
 	;;
+frameworks) # Next.js, Django, Rails and seven more behind nginx (8 min)
+	PATH=$PATH:/usr/sbin need limpet uv node-22 chromium nginx=nginx-light openssl=openssl javac=default-jdk-headless mvn=maven
+	# Debian's package rails conflicts with other builds of Node.js. Two libraries without a program come with puma.
+	need rails=ruby-rails bundle=bundler puma=puma puma=ruby-sqlite3 puma=ruby-listen
+	scripts/port-trial.sh frameworks "$@"
+	;;
 ports-load) # 2 GB each way, stalled readers and 5,000 WebSockets
 	need limpet uv node
 	scripts/port-trial.sh load "$@"

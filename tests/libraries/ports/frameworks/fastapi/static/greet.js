@@ -1,0 +1,2 @@
+const greeting = document.querySelector('[data-user]');
+greeting.textContent = `Hello, ${greeting.dataset.user}.`;

@@ -1,0 +1,1 @@
+Rails.application.config.hosts << ".example-ports.com" # only the public address needs this

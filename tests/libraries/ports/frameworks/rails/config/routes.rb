@@ -1,0 +1,5 @@
+Rails.application.routes.draw do
+  resources :notes
+  resource :session
+  root "notes#new"
+end

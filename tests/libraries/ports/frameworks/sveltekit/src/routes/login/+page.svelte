@@ -1,0 +1,1 @@
+<form method="post"><input name="username" /> <input name="password" type="password" /> <button>Log in</button></form>
