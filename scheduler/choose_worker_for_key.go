@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -19,13 +20,10 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	// A shared call would otherwise bring a key back to the worker that it has just left for the next call.
 	next := fsm.OvertakenCall(d.view, run)
 	if wait := run.Sticky.Disk; wait != nil {
-		workers := slices.Collect(d.view.WorkersOfDisk(t.Tenant, wait.Disk))
-		if d.view.KeyNeed(run.Sticky.ID) != nil || slices.ContainsFunc(workers, func(w *state.Worker) bool { return d.mayBeAvoided(w, run) }) {
-			workers = slices.DeleteFunc(d.preferredWorkers(run, t), func(w *state.Worker) bool { return w.Disk != wait.Disk })
-		}
-		w, _ := d.bestWorkerAmong(workers, run, t, next)
+		workers := d.view.WorkersOfDisk(t.Tenant, wait.Disk)
+		w, _ := d.bestPreferredWorker(workers, run, t, next)
 		if w == nil && next != nil && wait.IsHard() {
-			w, _ = d.bestWorkerAmong(workers, run, t, nil)
+			w, _ = d.bestPreferredWorker(workers, run, t, nil)
 		}
 		if w != nil || !wait.IsOver {
 			return w, ReasonDisk
@@ -39,10 +37,24 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	return d.bestWorkerForKey(run, t, nil)
 }
 
+// bestPreferredWorker is like bestWorkerAmong, but leaves out the workers that the key avoids.
+func (d *decider) bestPreferredWorker(workers iter.Seq[*state.Worker], run *state.Run, t, next *state.TaskRun) (*state.Worker, int64) {
+	best, score := d.bestWorkerAmong(workers, run, t, next)
+	if best == nil || !d.mayBeAvoided(best, run) {
+		return best, score
+	}
+	isPreferred := map[state.WorkerID]bool{} // never iterated
+	for _, w := range d.preferredWorkers(run, t) {
+		isPreferred[w.ID] = true
+	}
+	rest := slices.DeleteFunc(slices.Collect(workers), func(w *state.Worker) bool { return !isPreferred[w.ID] })
+	return d.bestWorkerAmong(slices.Values(rest), run, t, next)
+}
+
 // bestWorkerAmong is like bestWorkerForKey, but examines each of some workers. The worker of the key's reservation comes first.
-func (d *decider) bestWorkerAmong(workers []*state.Worker, run *state.Run, t, next *state.TaskRun) (best *state.Worker, bestScore int64) {
+func (d *decider) bestWorkerAmong(workers iter.Seq[*state.Worker], run *state.Run, t, next *state.TaskRun) (best *state.Worker, bestScore int64) {
 	need := d.view.KeyNeed(run.Sticky.ID)
-	for _, w := range workers {
+	for w := range workers {
 		d.spend(1 + len(w.Labels))
 		canStart := d.hasSlot(w, t) && d.view.HasRoomFor(w, run.Sticky.ID) && d.suitsRun(w, run, t)
 		if !canStart || (next != nil && !fsm.CanRunAll(d.view, w, next)) {
@@ -68,7 +80,7 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 			return w, reasonForScore(score)
 		}
 	}
-	w, score := d.bestWorkerAmong(d.preferredWorkers(run, t), run, t, next)
+	w, score := d.bestPreferredWorker(d.view.ServingWorkers(t.Tenant), run, t, next)
 	return w, reasonForScore(score)
 }
 

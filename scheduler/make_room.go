@@ -86,11 +86,25 @@ func (d *decider) countSlowCloses(w *state.Worker, space string) (n int) {
 // turn. An overdue call doesn't wait for a slot of a worker with room; hasRoomElsewhere is true if there is such a worker.
 func (d *decider) workersWithoutRoom(t *state.TaskRun) (full []*state.Worker, hasRoomElsewhere bool) {
 	run, isOverdue := d.view.MustRun(t.Run), d.isOverdue(t)
-	for _, w := range d.preferredWorkers(run, t) {
+	var suitable []*state.Worker
+	hasRoom := map[state.WorkerID]bool{} // never iterated
+	waitsForTurn := func(w *state.Worker) bool { return hasRoom[w.ID] && (!isOverdue || d.hasSlot(w, t)) }
+	for w := range d.view.ServingWorkers(t.Tenant) {
+		if d.spend(1 + len(w.Labels)); !d.suitsRun(w, run, t) {
+			continue
+		}
+		if suitable = append(suitable, w); d.view.HasRoomFor(w, run.Sticky.ID) {
+			hasRoom[w.ID] = true
+		}
+		if waitsForTurn(w) && !d.mayBeAvoided(w, run) { // in a cluster without free slots, each pass comes here
+			return nil, false
+		}
+	}
+	for _, w := range d.withoutAvoidedWorkers(suitable, run, t) {
 		switch {
-		case !d.view.HasRoomFor(w, run.Sticky.ID):
+		case !hasRoom[w.ID]:
 			full = append(full, w)
-		case !isOverdue || d.hasSlot(w, t):
+		case waitsForTurn(w):
 			return nil, false
 		default:
 			hasRoomElsewhere = true

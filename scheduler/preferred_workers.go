@@ -19,13 +19,21 @@ func (d *decider) preferredWorkers(run *state.Run, t *state.TaskRun) (workers []
 			workers = append(workers, w)
 		}
 	}
+	return d.withoutAvoidedWorkers(workers, run, t)
+}
+
+// withoutAvoidedWorkers applies all rules to the serving workers that suit a run. It overwrites the list.
+func (d *decider) withoutAvoidedWorkers(workers []*state.Worker, run *state.Run, t *state.TaskRun) []*state.Worker {
 	workers = d.withoutFullDisks(workers, run, t)
 	workers = d.withoutFailuresOfKey(workers, run, t)
 	return d.withoutBrokenWorkers(workers, run, t)
 }
 
-// mayBeAvoided reports whether preferredWorkers could remove a worker for a key that has no failed loads of its own.
+// mayBeAvoided reports whether a rule could remove a worker. Searches use it to end early, without comparing all workers.
 func (d *decider) mayBeAvoided(w *state.Worker, run *state.Run) bool {
+	if need := d.view.KeyNeed(run.Sticky.ID); need != nil && slices.Contains(need.FailedOn, w.ID) {
+		return true
+	}
 	return w.LoadFailuresOf(run.Sticky.ID.Space()).IsAvoided() || d.lacksSpace(w, run)
 }
 
