@@ -3,6 +3,7 @@
 pytest collects this file only by its name, because the trial takes minutes. The three languages run side by side.
 """
 
+import contextlib
 import http.client
 import json
 import time
@@ -32,19 +33,15 @@ def ask_until_served(bed, key):
         time.sleep(int(answer.headers["Retry-After"]))
 
 
-def serve_two_models(bed, language):
-    """Returns how often each model was loaded."""
-    cls = unique_class(f"sizedports{language}")
-    keys = [bed.key_of(cls) for _ in range(2)]
-    for key in keys:
-        key.file("amount").write_text("14")
-        key.set_steps("load", serve(key, program=after_script(f"sleep {LOAD_SECONDS}")))
-    with bed.worker(language, cls, env={"GPU": "24"}), ThreadPoolExecutor() as threads:
-        assert list(threads.map(lambda key: ask_until_served(bed, key), keys)) == [key.key for key in keys]
-    return [key.events().count("load") for key in keys]
-
-
 def test_each_model_is_loaded_once_and_served(real_bed):
-    with ThreadPoolExecutor() as threads:
-        loads = threads.map(lambda language: serve_two_models(real_bed, language), LANGUAGES)
-        assert dict(zip(LANGUAGES, loads, strict=True)) == {language: [1, 1] for language in LANGUAGES}
+    keys = []
+    with contextlib.ExitStack() as workers, ThreadPoolExecutor(2 * len(LANGUAGES)) as threads:
+        for language in LANGUAGES:
+            cls = unique_class(f"sizedports{language}")
+            workers.enter_context(real_bed.worker(language, cls, env={"GPU": "24"}))
+            keys += [real_bed.key_of(cls), real_bed.key_of(cls)]
+        for key in keys:
+            key.file("amount").write_text("14")
+            key.set_steps("load", serve(key, program=after_script(f"sleep {LOAD_SECONDS}")))
+        assert list(threads.map(lambda key: ask_until_served(real_bed, key), keys)) == [key.key for key in keys]
+    assert [(key.cls, key.events().count("load")) for key in keys] == [(key.cls, 1) for key in keys]
