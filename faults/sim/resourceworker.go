@@ -86,7 +86,13 @@ func (b *execution) prepareInstance(node string) bool {
 	if b.plan.Resource == nil || (!isCallOfClass(b.action) && began.KeyState != history.Freeing) {
 		return true
 	}
-	err := b.changeInstance(began)
+	var err error
+	changed := make(chan error, 1)
+	b.world.background.Go(func() { changed <- b.changeInstance(began) })
+	select {
+	case err = <-changed:
+	case <-b.ctx.Done(): // a slow close goes on without its attempt
+	}
 	switch {
 	case !b.waitThawed() || b.ctx.Err() != nil:
 		b.acknowledgeInterruption()
