@@ -93,7 +93,7 @@ ports) # Vite, Jupyter, Playwright, git and OpenAI's client at ports
 	need limpet uv node chromium git=git
 	scripts/port-trial.sh programs "$@"
 	;;
-frameworks) # Next.js, Django, Rails and seven more behind nginx (8 min)
+frameworks) # Next.js, Django, Rails and seven more behind nginx (7 min)
 	PATH=$PATH:/usr/sbin need limpet uv node-22 chromium nginx=nginx-light openssl=openssl javac=default-jdk-headless mvn=maven
 	# Debian's package rails conflicts with other builds of Node.js. Two libraries without a program come with puma.
 	need rails=ruby-rails bundle=bundler puma=puma puma=ruby-sqlite3 puma=ruby-listen
