@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"regexp"
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -74,6 +75,40 @@ func TestKeyGetChoosesItsPageAndExitCode(t *testing.T) {
 		code, out, errs := runCLI(t, "key", "get", c.key, "-o", c.format, "--addr", serveAdmin(t, c.node), "--token", "x")
 		if code != c.code || !regexp.MustCompile(c.stdout).MatchString(out) {
 			t.Errorf("%s: got exit code %d, want %d and the output %s:\n%s%s", name, code, c.code, c.stdout, out, errs)
+		}
+	}
+}
+
+func TestKeyLogsPrintsTheOutputOfAPort(t *testing.T) {
+	t.Parallel()
+	type described = limpetv1.DescribeKeyResponse
+	loaded := &described{HasPorts: true, Ports: []*limpetv1.PortStatus{
+		{Name: "own"},
+		{Name: "quiet", Process: limpetv1.PortStatus_PROCESS_RUNNING},
+		{Name: "web", Process: limpetv1.PortStatus_PROCESS_RUNNING, Output: "\x1b[1;33mone\x1b[m\r\n\n  \x1b[2Jtwo\n50%\r60%"},
+	}}
+	for _, c := range []struct {
+		node           *described
+		flags          string
+		code           int
+		stdout, stderr string
+	}{
+		{loaded, "--port web", exitOK, `^one\n\n  \\x1b\[2Jtwo\n50% 60%\n$`, `^$`},
+		{loaded, "--port web --limit 1", exitOK, `^50% 60%\n$`, `--limit`},
+		{loaded, "--port web --limit 2 -o json", exitOK, `"output": "  \\u001b\[2Jtwo\\n50%\\r60%"`, `^$`},
+		{loaded, "--port quiet", exitOK, `^$`, `no output`},
+		{loaded, "--port own", exitOK, `^$`, `no process`},
+		{loaded, "--port wbe", exitNotFound, `^$`, `own, quiet, web`},
+		{loaded, "--port=", exitNotFound, `^$`, `own, quiet, web`},
+		{loaded, "--port web --follow", exitUsage, `^$`, `--follow`},
+		{&described{HasPorts: true}, "--port web", exitNotFound, `^$`, `no instance`},
+		{&described{HasPorts: true, PortsError: "no tunnel"}, "--port web", exitFailure, `^$`, `no tunnel`},
+		{&described{}, "--port web", exitNotFound, `^$`, `no class with ports`},
+	} {
+		args := append([]string{"key", "logs", "chat/1", "--addr", serveAdmin(t, keyNode{described: c.node}), "--token", "x"}, strings.Fields(c.flags)...)
+		code, out, errs := runCLI(t, args...)
+		if code != c.code || !regexp.MustCompile(c.stdout).MatchString(out) || !regexp.MustCompile(c.stderr).MatchString(errs) {
+			t.Errorf("%s: got exit code %d, %q and %q, want %d, %s and %s", c.flags, code, out, errs, c.code, c.stdout, c.stderr)
 		}
 	}
 }

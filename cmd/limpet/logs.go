@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -165,23 +166,36 @@ func (c *client) printNewElements(list any, n int) error {
 func newKeyLogs(c *client) *cobra.Command {
 	req := &limpetv1.ListLogsRequest{}
 	var follow bool
+	var port string
 	cmd := &cobra.Command{
 		Use: "logs CLASS/KEY", Short: "Print the logs of all calls of a key, even if the key has left memory", Args: cobra.ExactArgs(1),
 		Annotations: map[string]string{"sticky_key": "CLASS/KEY"},
 		Long: `Print the logs of all calls of a key, even if the key has left memory. Each line has the time, the method, the level and
 the message. For a sticky key without a class, CLASS is its space.
 
-The history keeps no logs of a class with record=False. With --follow, the command runs until you press Ctrl-C.`,
-		Example: "  limpet key logs chat/17\n  limpet key logs chat/17 --follow --limit 10",
+The history keeps no logs of a class with record=False. With --follow, the command runs until you press Ctrl-C.
+
+With --port, the command prints the latest 64 KiB of standard output and standard error of that port's servers instead. This
+output exists only while the key has an instance, and needs a token of the role client or operate. The command loads no key.`,
+		Example: "  limpet key logs chat/17\n  limpet key logs chat/17 --follow --limit 10\n  limpet key logs site/ada --port web",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.StickyKey = args[0]
 			if err := checkLimit(req.GetLimit()); err != nil {
 				return err
 			}
-			return c.follow(cmd.Context(), follow, c.newKeyLogPoller(req))
+			switch {
+			case !cmd.Flags().Changed("port"):
+				return c.follow(cmd.Context(), follow, c.newKeyLogPoller(req))
+			case follow:
+				return &exitError{code: exitUsage, err: errors.New("--follow doesn't work with --port, because a worker keeps only the latest output; run the command again for newer lines")}
+			}
+			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
+				return c.showPortOutput(ctx, a, args[0], port, int(req.GetLimit()))
+			})
 		},
 	}
 	bindLogFlags(cmd, req, &follow)
+	cmd.Flags().StringVar(&port, "port", "", "print the output of the servers behind the port with this `NAME`")
 	return cmd
 }
 

@@ -379,6 +379,17 @@ test('the form of a key sends JSON as it is and other text as a string, and keep
   assert.deepEqual([...await inspect(page, 'key-answer'), ...faults], []);
 });
 
+test('the output of a port is requested only when it is unfolded, and stays text', async (t) => {
+  const { page, faults, sent } = await openAlone(t, keyPath(portKey));
+  const summary = page.getByText('Output of jupyter');
+  await summary.waitFor();
+  assert.ok(!sent('DescribeKey').some((q) => q.withPortOutput));
+  await summary.click();
+  assert.equal(await page.getByLabel('Output of jupyter').textContent(), `jupyter is starting\n${hostile}\n`);
+  assert.ok(sent('DescribeKey').some((q) => q.withPortOutput));
+  assert.deepEqual([...await inspect(page, 'key-port-output'), ...faults], []);
+});
+
 test('a double click calls a method once, and a later error of its answer is shown', async (t) => {
   const { own, page, faults, sent } = await openAlone(t, keyPath(leftKey));
   const answer = page.getByRole('region', { name: 'Answer' });

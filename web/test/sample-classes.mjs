@@ -151,7 +151,7 @@ const disk = (more) => ({ id: '4f1c09be5d2a47c8a0e3b6917f52d8c4', status: 'live'
 const lostDisk = () => disk({ status: 'lost', workers: [], workerCount: 0, space: undefined, lastWorker: 'agents-1', lostMs: ago(1900) });
 
 const ports = [['debug', 27_113, 'NONE', 0, 0], ['jupyter', 20_417, 'RUNNING', 0, 14], ['preview', 24_980, 'ENDED', 3, 0], ['a'.repeat(32), 21_002, 'STARTING', 1, 0]]
-  .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections, problem: process === 'ENDED' ? `vite has exited with code 1. Its last output:\nError: Cannot find module './vite.config.js' ${hostile}` : '' }));
+  .map(([name, number, process, restarts, connections]) => ({ name, number, graceMs: '30000', process: `PROCESS_${process}`, restarts, connections, output: `\u001b[32m${name} is starting\u001b[39m\n${hostile}\n`, problem: process === 'ENDED' ? `vite has exited with code 1. Its last output:\nError: Cannot find module './vite.config.js' ${hostile}` : '' }));
 const withKey = ({ key, ...more }, changes) => ({ ...more, key: { ...key, ...changes } });
 const withTraffic = (inUse, traffic, changes) => withKey(inUse, { traffic, ...changes });
 

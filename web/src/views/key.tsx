@@ -78,7 +78,7 @@ export function Key({ name }: { name: string }) {
           </div>
         )}
         <div class="stack">
-          {(data.ports.length > 0 || data.portsError) && <KeyPorts ports={data.ports} error={data.portsError} />}
+          {(data.ports.length > 0 || data.portsError) && <KeyPorts name={name} ports={data.ports} error={data.portsError} />}
           {inUse && k && inUse.runs.length > 0 && (
             <Card class="flush" title={isClass ? 'Running and waiting calls' : 'Unfinished runs'} note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} not started`}>
               {inUse.runs.some((r) => r.waitsFor) && <div class="inset"><Why id={name} kind="key" isQuiet /></div>}
