@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -82,6 +84,10 @@ func TestKeyGetChoosesItsPageAndExitCode(t *testing.T) {
 func TestKeyLogsPrintsTheOutputOfAPort(t *testing.T) {
 	t.Parallel()
 	type described = limpetv1.DescribeKeyResponse
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	if err := os.WriteFile(tokenFile, []byte("x"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	loaded := &described{HasPorts: true, Ports: []*limpetv1.PortStatus{
 		{Name: "own"},
 		{Name: "quiet", Process: limpetv1.PortStatus_PROCESS_RUNNING},
@@ -105,7 +111,7 @@ func TestKeyLogsPrintsTheOutputOfAPort(t *testing.T) {
 		{&described{HasPorts: true, PortsError: "no tunnel"}, "--port web", exitFailure, `^$`, `no tunnel`},
 		{&described{}, "--port web", exitNotFound, `^$`, `no class with ports`},
 	} {
-		args := append([]string{"key", "logs", "chat/1", "--addr", serveAdmin(t, keyNode{described: c.node}), "--token", "x"}, strings.Fields(c.flags)...)
+		args := append([]string{"key", "logs", "chat/1", "--addr", serveAdmin(t, keyNode{described: c.node}), "--token-file", tokenFile}, strings.Fields(c.flags)...)
 		code, out, errs := runCLI(t, args...)
 		if code != c.code || !regexp.MustCompile(c.stdout).MatchString(out) || !regexp.MustCompile(c.stderr).MatchString(errs) {
 			t.Errorf("%s: got exit code %d, %q and %q, want %d, %s and %s", c.flags, code, out, errs, c.code, c.stdout, c.stderr)

@@ -35,6 +35,9 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	if err != nil {
 		return nil, err
 	}
+	if r.GetWithPortOutput() && !mayReadStoredState(ctx) {
+		return nil, &auth.Error{Kind: auth.Forbidden, Text: "a server's output can contain the key's data, so it needs a token of the role client or operate"}
+	}
 	if err := s.calls.WaitUpToDate(ctx); err != nil { // operators also need the answer while the cluster has no leader
 		request.Warn(ctx, nil, "the key may have changed: "+call.ErrNotUpToDate.Error())
 	}
@@ -90,7 +93,7 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 			return nil, err
 		}
 	}
-	if err := s.addPorts(ctx, v, id, out); err != nil {
+	if err := s.addPorts(ctx, v, id, r.GetWithPortOutput(), out); err != nil {
 		return nil, err
 	}
 	if _, isBound := v.Binding(id); !isBound {
@@ -125,7 +128,7 @@ func isLoadMethod(m state.Method) bool { return m.Name == limpetv1.LoadMethod }
 
 // addPorts adds the ports of the key's instance. If its worker doesn't answer, it adds the reason, because an operator needs
 // the rest of the page above all then.
-func (s *Service) addPorts(ctx context.Context, v state.View, id state.KeyID, out *limpetv1.DescribeKeyResponse) error {
+func (s *Service) addPorts(ctx context.Context, v state.View, id state.KeyID, withOutput bool, out *limpetv1.DescribeKeyResponse) error {
 	instance, ok := fsm.FindInstance(v, id)
 	if !ok {
 		return nil
@@ -136,7 +139,7 @@ func (s *Service) addPorts(ctx context.Context, v state.View, id state.KeyID, ou
 	return cpubudget.Wait(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, describePortsTimeout)
 		defer cancel()
-		ports, err := s.cfg.DescribePorts(ctx, id, false)
+		ports, err := s.cfg.DescribePorts(ctx, id, withOutput)
 		switch {
 		case err != nil && ctx.Err() != nil:
 			out.PortsError = "the worker hasn't answered within " + describePortsTimeout.String()

@@ -28,7 +28,8 @@ type portKey struct {
 	*servedClass
 
 	// answer stands in for the worker's answer about its ports.
-	answer func(context.Context) ([]*limpetv1.PortStatus, error)
+	answer         func(context.Context) ([]*limpetv1.PortStatus, error)
+	askedForOutput bool
 }
 
 func putLoadMethod(c *servedClass, class string) {
@@ -50,7 +51,10 @@ func newPortKey(t *testing.T) *portKey {
 	n := k.cluster.Nodes[0]
 	k.admin = admin.New(admin.Config{
 		Backend: n, Hub: n.Hub, Now: k.cluster.Wall, Explainer: explain.Explainer{},
-		DescribePorts: func(ctx context.Context, _ state.KeyID, _ bool) ([]*limpetv1.PortStatus, error) { return k.answer(ctx) },
+		DescribePorts: func(ctx context.Context, _ state.KeyID, withOutput bool) ([]*limpetv1.PortStatus, error) {
+			k.askedForOutput = withOutput
+			return k.answer(ctx)
+		},
 	})
 	putLoadMethod(k.servedClass, "chat")
 	header, _ := proto.Marshal(&limpetv1.WorkerClasses{Classes: []*limpetv1.WorkerClass{{Space: "chat", Ports: &limpetv1.PortOptions{}}}})
@@ -161,8 +165,16 @@ func TestOutputOfAServerNeedsTheRightToReadState(t *testing.T) {
 			return []*limpetv1.PortStatus{{Name: "web", Problem: "its last output"}}, nil
 		}
 		for role, want := range map[auth.Role]string{auth.RoleRead: "", auth.RoleOperate: "its last output"} {
-			page, err := k.admin.DescribeKey(auth.WithClaims(t.Context(), &auth.Claims{Tenant: k.cluster.Tenant, Role: role}), &limpetv1.DescribeKeyRequest{Name: "chat/1"})
-			must(t)(page, err)
+			ctx := auth.WithClaims(t.Context(), &auth.Claims{Tenant: k.cluster.Tenant, Role: role})
+			k.askedForOutput = false
+			_, err := k.admin.DescribeKey(ctx, &limpetv1.DescribeKeyRequest{Name: "chat/1", WithPortOutput: true})
+			if mayRead := want != ""; k.askedForOutput != mayRead || (err == nil) != mayRead {
+				t.Errorf("the role %s gets the error %v, and the worker was asked for output: %v", role, err, k.askedForOutput)
+			}
+			page, err := k.admin.DescribeKey(ctx, &limpetv1.DescribeKeyRequest{Name: "chat/1"})
+			if must(t)(page, err); k.askedForOutput {
+				t.Error("the worker was asked for output that the caller didn't request")
+			}
 			if got := page.GetPorts(); len(got) != 1 || got[0].GetProblem() != want {
 				t.Errorf("the role %s gets the ports %v, want one with the problem %q", role, got, want)
 			}

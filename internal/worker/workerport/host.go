@@ -90,7 +90,7 @@ type PortSpec struct {
 	Name string
 	// Grace limits how long [Instance.Drain] waits for the port's connections.
 	Grace time.Duration
-	// HasPublicAddress tells the nodes to send the caller's address in Host and Origin.
+	// HasPublicAddress makes the nodes send the caller's address in Host and Origin.
 	HasPublicAddress bool
 	// Number and Started are set only to restore an instance that has outlived its host. The next request runs Started, unless it
 	// has InLoad, in which case the instance needs a reload.
