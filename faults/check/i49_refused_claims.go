@@ -4,6 +4,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // RefusedClaims checks invariant I49: a refused claim costs a call no retry, and the call waits without a slot until a worker has
 // room for it. So the call isn't refused twice in a row, unless the workers have changed: new code can have another amount.
+// A full disk is news to the scheduler, so it can refuse a call after another refusal.
 // [CallOrder] checks that the call keeps its place, and [Bindings] that the worker keeps no attempt of the key.
 func RefusedClaims(h history.History) []Violation {
 	f := violationList{invariant: "I49"}
@@ -23,7 +24,7 @@ func RefusedClaims(h history.History) []Violation {
 		case e.Mode == history.RefusedClaim:
 			if e.Status == history.Failed || e.Status == statusBackoff {
 				f.add(e, "the call %s is %s after a refused claim: %s", e.Run, e.Status, e.Detail)
-			} else if earlier := latestEnds[e.Run]; earlier.Mode == history.RefusedClaim {
+			} else if earlier := latestEnds[e.Run]; earlier.Mode == history.RefusedClaim && earlier.Folder == nil && e.Folder == nil {
 				f.add(e, "the call %s was refused on worker %s, and then took a slot of worker %s, which has no room either", e.Run, earlier.Worker, e.Worker)
 			}
 			latestEnds[e.Run], wasRefused[e.Run] = e, true

@@ -46,7 +46,8 @@ const (
 
 // Values of Mode in the events Ended and KeyUnbound.
 const (
-	// RefusedClaim means that the worker lacked the amount that it has claimed for the key.
+	// RefusedClaim means that the worker lacked the amount that it has claimed for the key, or space for its folder. In the second
+	// case, the end of an attempt has a Folder.
 	RefusedClaim = "refused claim"
 	// FailedLoad means that the worker has reported a failed load for the attempt. Detail of the Ended event is then StaysAfterFailedLoad
 	// if an identity or a folder binds the key, if the call stays because a deploy has replaced its workflow, or if the key has

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -214,7 +215,7 @@ func (w *world) probeFreeSpace(host string, length time.Duration) {
 		return strings.TrimSpace(string(id))
 	}
 	keys := 0
-	newKey := func() string { keys++; return stickyKey(keys) }
+	newKey := func() string { keys++; return fmt.Sprint("new-", keys) }
 	expectNewKeysAtW3 := func(situation string) {
 		var calls sync.WaitGroup
 		for range 4 {

@@ -277,6 +277,8 @@ type entryDiff struct {
 	// amount. endModes contains the Mode for the attempts that a refused claim or a failed load has ended.
 	refusedKeys, idleVictims map[state.KeyID]bool
 	endModes                 map[attempt]string
+	// declinedKeys contains the keys that a worker has declined for its full disk.
+	declinedKeys map[state.KeyID]bool
 
 	// Events about the changes of the entry. They are recorded in the order of these fields. Otherwise, the checkers
 	// might see, for example, a new assignment before the end of the assignment that released its slots.

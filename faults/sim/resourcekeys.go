@@ -33,10 +33,15 @@ func (p *Plan) resourcesByHost() map[string]*ResourcePlan {
 }
 
 // recordResources applies the commands of the log entry again, because one entry can refuse a key, evict others and bind the key anew.
+// A key that a worker declines for its full disk counts as refused too.
 func (d *entryDiff) recordResources() {
-	if d.observer.resources == nil {
+	isDecline := func(c fsm.Command) bool {
+		return c.GetPutFolder().GetChange().GetOperation() == limpetv1.FolderChange_DECLINE
+	}
+	if d.observer.resources == nil && !slices.ContainsFunc(d.entry.Commands, isDecline) {
 		return
 	}
+	d.declinedKeys = map[state.KeyID]bool{}
 	d.refusedKeys, d.idleVictims, d.endModes = map[state.KeyID]bool{}, map[state.KeyID]bool{}, map[attempt]string{}
 	m := fsm.Fork(d.before)
 	m.Begin(d.entry.Stamp)
@@ -46,9 +51,17 @@ func (d *entryDiff) recordResources() {
 			continue
 		}
 		after := m.View()
+		if isDecline(c) {
+			id := state.NewKeyID(tenant, c.GetPutFolder().GetSpace(), c.GetPutFolder().GetKey())
+			d.declinedKeys[id] = true
+			d.noteRefusal(before, after, id)
+		}
+		if d.observer.resources == nil {
+			continue
+		}
 		switch {
 		case c.GetClaimResource() != nil:
-			d.noteRefusal(before, after, c.GetClaimResource())
+			d.noteRefusal(before, after, state.NewKeyID(tenant, c.GetClaimResource().GetSpace(), c.GetClaimResource().GetKey()))
 		case c.GetReportFailed().GetTimes() != nil:
 			d.noteFailedLoad(before, c.GetReportFailed())
 		case c.GetEvictStickyKey() != nil:
@@ -60,9 +73,8 @@ func (d *entryDiff) recordResources() {
 	}
 }
 
-// noteRefusal notes the attempts that a claim has ended, if it has taken the key from its worker.
-func (d *entryDiff) noteRefusal(before, after state.View, c *limpetv1.ClaimResource) {
-	id := state.NewKeyID(tenant, c.GetSpace(), c.GetKey())
+// noteRefusal notes the attempts that a command has ended, if it has taken the key id from its worker.
+func (d *entryDiff) noteRefusal(before, after state.View, id state.KeyID) {
 	_, wasBound := before.Binding(id)
 	if _, isBound := after.Binding(id); isBound || !wasBound {
 		return
@@ -91,6 +103,9 @@ func (d *entryDiff) withLoadOutcome(e history.Event, t *state.TaskRun) history.E
 		return e
 	}
 	e.Mode = d.endModes[attempt{e.TaskRun, t.Attempt}]
+	if e.Mode == history.RefusedClaim && d.declinedKeys[r.Sticky.ID] {
+		e.Folder = &history.Folder{}
+	}
 	switch b, isBound := d.before.Binding(r.Sticky.ID); {
 	case !isBound:
 	case e.Mode == "" && b.Since == d.previous.failedLoads[b.ID]:
