@@ -60,7 +60,7 @@ def test_vite_replaces_a_module_without_reloading_the_page(trial: Trial, page: P
 
 
 def test_page_reaches_its_second_port_through_vite(trial: Trial, page: Page) -> None:
-    manual = (Path(__file__).parents[3] / "docs/classes/ports.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/classes/web-servers.md").read_text()
     [config] = re.findall(r"```js\n(// vite\.config\.js\n.*?)```", manual, re.DOTALL)
     (project := trial.home / "shop").mkdir()
     (project / "vite.config.js").write_text(config)
