@@ -13,7 +13,7 @@ from scripted_model import scripted_model
 from shell import FIRST_COMMIT, run_shell, stop_shell
 
 HERE = Path(__file__).resolve().parent
-VITE = HERE / "node_modules/.bin/vite"
+VITE = str(HERE / "node_modules/.bin/vite")
 INSTRUCTIONS = """You edit a website in a git checkout. The user sees it live, so don't start a server.
 Vite serves index.html. Read a file before you replace it, commit each finished change, and answer briefly."""
 
