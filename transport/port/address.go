@@ -46,10 +46,11 @@ func publicOrigin(r *http.Request, to *Request) url.URL {
 	if scheme, host, ok := strings.Cut(to.OwnOrigin, "://"); ok {
 		return url.URL{Scheme: scheme, Host: host}
 	}
+	scheme := "http"
 	if r.TLS != nil {
-		return url.URL{Scheme: "https", Host: r.Host}
+		scheme = "https"
 	}
-	return url.URL{Scheme: "http", Host: r.Host}
+	return url.URL{Scheme: cmp.Or(to.Scheme, scheme), Host: r.Host}
 }
 
 // portOf returns the TCP port of u, or the default port of its scheme.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/transport/port"
+	"github.com/limpet-dev/limpet/transport/rest"
 )
 
 // inBothModes runs a test with a worker whose port has the local address, and again with the public one.
@@ -70,6 +71,25 @@ func TestServerSeesOneAddress(t *testing.T) {
 		wantHeaders(f.t, r.Header, "Origin: https://app.test", "X-Forwarded-Host: "+host, "X-Forwarded-Proto: http", "X-Forwarded-Port: "+number, "X-Forwarded-Prefix: "+prefix)
 		if r.Host != host {
 			f.t.Errorf("with a token, the server got the host %s", r.Host)
+		}
+	})
+}
+
+// A proxy that ends TLS forwards plain requests, with the caller's Host.
+func TestPublicSchemeAtTheHostOfServerURL(t *testing.T) {
+	inBothModes(t, func(f *fixture, w *worker, isPublic bool) {
+		requests, n := w.recordRequests(), f.node
+		for serverURL, scheme := range map[string]string{
+			"https://node.test": "https", "https://NODE.test:443/": "https", "https://node.test:8888": "http", "https://other.test": "http", "node.test": "http",
+		} {
+			h := rest.New(rest.Config{Backend: n, Hub: n.Hub, Verifier: n.Verifier, Metrics: n.Metrics, Ports: n.Gateway, ServerURL: serverURL})
+			f.callerFor(h).send("GET", prefix, "X-Forwarded-Proto: https").wantOK("")
+			if !isPublic {
+				scheme = "http"
+			}
+			if got := (<-requests).Header.Get("X-Forwarded-Proto"); got != scheme {
+				f.t.Errorf("with the server-url %s, the server sees %s, want %s", serverURL, got, scheme)
+			}
 		}
 	})
 }

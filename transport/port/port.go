@@ -13,6 +13,7 @@
 //	exchange.go   the request goes to the server, and the answer to the caller
 //	upload.go     a body goes to the server beside the answer
 //	headers.go    both lose the headers that the other side must not see
+//	address.go    the server sees one address, which is mapped back in its answers
 //	websocket.go  after an upgrade, bytes flow both ways
 //
 // These files serve all requests:
@@ -144,6 +145,8 @@ type Request struct {
 	IsPage bool
 	// OwnOrigin is the port's origin as browsers see it, or empty if it has none.
 	OwnOrigin string
+	// Scheme is the caller's scheme for a port without OwnOrigin. If it is empty, the scheme of the connection counts.
+	Scheme string
 	// EditAnswer changes the headers of each answer of the server, after the gateway's own changes. It also gets interim
 	// answers and trailers. It can be nil.
 	EditAnswer func(http.Header)

@@ -48,8 +48,24 @@ func (s *server) admitToPort(r *http.Request) (port.Request, error) {
 	p, err := parsePortPath(port.RawPath(r.URL))
 	return port.Request{
 		Key: state.NewKeyID(claims.Tenant, p.class, p.key), Port: p.port, Path: p.rest, Prefix: p.prefix,
-		CheckCaller: func() error { return s.Verifier.CheckValid(claims) },
+		Scheme: schemeAt(r.Host, s.ServerURL), CheckCaller: func() error { return s.Verifier.CheckValid(claims) },
 	}, err
+}
+
+// schemeAt returns the scheme of serverURL if host, from a request, names the same host and TCP port. Otherwise, it returns "".
+func schemeAt(host, serverURL string) string {
+	u, err := url.Parse(serverURL)
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") {
+		return ""
+	}
+	defaultPort := ":80"
+	if u.Scheme == "https" {
+		defaultPort = ":443"
+	}
+	if !strings.EqualFold(strings.TrimSuffix(host, defaultPort), strings.TrimSuffix(u.Host, defaultPort)) {
+		return ""
+	}
+	return u.Scheme
 }
 
 // portPath is the path of a request for a port.

@@ -57,6 +57,8 @@ type Config struct {
 	MaxWatchers int
 	// Ports forwards requests to the ports of instances.
 	Ports *port.Gateway
+	// ServerURL is the setting server-url. Requests for its host have its scheme, even if a proxy forwards them with another.
+	ServerURL string
 	// Tickets is empty if the cluster has no port for browsers.
 	Tickets class.TicketConfig
 	// MaxMessage is the setting max-message in bytes, which the limits of bodies follow. 0 means [grpcserver.DefaultMaxMessage].

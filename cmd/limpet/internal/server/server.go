@@ -322,7 +322,7 @@ func (p *program) createServers() {
 	p.ui = p.newDashboard(verifier)
 	httpConfig := rest.Config{
 		Budget: p.budget, Hub: p.hub, Tickets: tickets, Ports: gateway, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership, MaxMessage: p.settings.MaxMessage,
-		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.Format(true) },
+		Hosts: p.settings.HTTPHosts, ServerURL: p.settings.ServerURL, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.Format(true) },
 		Backend: b, Verifier: verifier, Metrics: p.metrics, Ready: p.node.Ready, Checks: p.node.Checks, Outside: p.node.Outside, CaughtUp: p.node.CaughtUp, Version: p.options.Version, Logger: p.log.Named("http"),
 	}
 	p.http, p.browser = netlimit.NewHTTP(rest.New(httpConfig), p.log.Named("http")), p.newBrowserPort(httpConfig)
