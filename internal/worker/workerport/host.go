@@ -278,8 +278,16 @@ func (inst *Instance) needsReload() bool {
 func (inst *Instance) admitsConnections() bool { return inst.isReady && !inst.needsReload() }
 
 // requireReload records the end of a process that the load has awaited. Once the instance is open, the caller must hold its mu.
+//
+// It cuts the connections of the other ports, because nodes would reuse them, and a request could change the instance after its save.
+// The port's own connections stay, because they can still hold the process's last answer.
 func (p *port) requireReload(reason error) {
 	p.needsReload = true
+	for _, other := range p.inst.ports {
+		if other != p {
+			other.cutConnections()
+		}
+	}
 	go p.warn("the process of a port has ended; load has waited for it, so the instance is loaded again before its next call or request", reason)
 	p.inst.announceReload()
 }
@@ -343,12 +351,16 @@ func (inst *Instance) BeginDrain(ctx context.Context) (wait func()) {
 // cutConnections closes all connections, and wakes all waiters. The caller must hold inst.mu.
 func (inst *Instance) cutConnections() {
 	for _, p := range inst.ports {
-		for c := range p.conns {
-			_ = c.TCPConn.Close()
-		}
-		clear(p.conns)
+		p.cutConnections()
 	}
 	inst.notify()
+}
+
+func (p *port) cutConnections() {
+	for c := range p.conns {
+		_ = c.TCPConn.Close()
+	}
+	clear(p.conns)
 }
 
 // Close cuts all connections, and ends the processes with SIGTERM, and with SIGKILL after 5 s. It returns when they have ended,

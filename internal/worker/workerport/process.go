@@ -104,8 +104,8 @@ func (inst *Instance) replaceProcess(ctx context.Context, name string, command C
 		return nil, context.Cause(ctx)
 	}
 	p.command, p.restartAt, p.nextPause = &command, time.Time{}, 0
-	p.needsReload = p.needsReload && !command.InLoad // the load itself has started its server again
-	return p.launch(!command.NoWait), nil            //nolint:contextcheck // the process outlives its start
+	p.needsReload = p.needsReload && inst.wasReady // otherwise, the load itself has started its server again
+	return p.launch(!command.NoWait), nil          //nolint:contextcheck // the process outlives its start
 }
 
 func (proc *process) awaitStart(ctx context.Context) error {

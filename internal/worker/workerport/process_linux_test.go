@@ -264,10 +264,17 @@ func TestEndOfAServerThatLoadAwaitedNeedsAReload(t *testing.T) {
 	f.listen("other")
 	f.startInLoad()
 	f.Ready()
+	pooled := f.connect("other")
 	_, c := f.greet()
 	_, err := c.Write([]byte("!"))
 	must(t, err)
 	<-reload
+	if _, err := pooled.Write([]byte("a change after the save")); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("a request at another port: got error %v, want %v", err, net.ErrClosed)
+	}
+	if _, err := io.ReadAll(c); errors.Is(err, net.ErrClosed) {
+		t.Error("the last answer of the process is cut")
+	}
 	f.Ready()
 	f.refusal("web", limpetv1.PortAnswer_NO_INSTANCE)
 	f.refusal("other", limpetv1.PortAnswer_NO_INSTANCE)
@@ -279,13 +286,18 @@ func TestEndOfAServerThatLoadAwaitedNeedsAReload(t *testing.T) {
 
 func TestServerEndsBeforeItsLoad(t *testing.T) {
 	t.Parallel()
-	for _, startsAgain := range []bool{false, true} {
+	startWithoutWait := func(f *fixture) {
+		command := f.server()
+		command.NoWait = true
+		must(t, f.Start(t.Context(), "web", command))
+	}
+	for _, startAgain := range []func(*fixture){nil, (*fixture).startInLoad, startWithoutWait} {
 		f, reload := newLoadingFixture(t, PortSpec{Name: "web"})
 		f.startInLoad()
 		must(t, syscall.Kill(f.awaitGate(), syscall.SIGKILL))
 		testkit.WaitFor(t, "the end of the server", f.NeedsReload)
-		if startsAgain {
-			f.startInLoad()
+		if startAgain != nil {
+			startAgain(f)
 			f.Ready()
 			f.greet()
 			select {
