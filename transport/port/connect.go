@@ -89,7 +89,7 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 		case loads.failed > before.failed:
 			return loads.lastFailure
 		case why == needsLoad && loads.completed >= before.completed+maxFutileLoads:
-			return errFutileLoads
+			return futileLoadsError(g.describeProblems(x))
 		default:
 			g.startLoad(key, loads)
 		}

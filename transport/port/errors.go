@@ -47,12 +47,8 @@ const retryAfterWait = 5 * time.Second
 
 // After these errors, the server has not seen the request.
 var (
-	errStopping    = unavailableError("this node is shutting down; use another node")
-	errNoLeader    = unavailableError("this node can't reach a leader, so it doesn't know the key's instance; try again, or use another node")
-	errFutileLoads = &failure{
-		status: http.StatusBadGateway, outcome: metrics.PortLoadFailed, text: "the key's instance could not be loaded",
-		detail: fmt.Sprintf("%d loads have completed, but the worker has no instance with ports; see the worker's log", maxFutileLoads),
-	}
+	errStopping = unavailableError("this node is shutting down; use another node")
+	errNoLeader = unavailableError("this node can't reach a leader, so it doesn't know the key's instance; try again, or use another node")
 )
 
 // After these errors, the server may have acted on the request.
@@ -92,6 +88,12 @@ func timeoutError(reason string) error {
 
 func loadError(run state.RunID, message string) error {
 	return &failure{status: http.StatusBadGateway, outcome: metrics.PortLoadFailed, text: "the key's instance could not be loaded (run " + string(run) + ")", detail: message}
+}
+
+// futileLoadsError is for a key that admits no requests after its loads. problems names the servers that have ended, if there are any.
+func futileLoadsError(problems string) error {
+	detail := fmt.Sprintf("%d loads have completed, but the worker has no instance with ports", maxFutileLoads) + cmp.Or(problems, "; see the worker's log")
+	return &failure{status: http.StatusBadGateway, outcome: metrics.PortLoadFailed, text: "the key's instance could not be loaded", detail: detail}
 }
 
 func serverError(detail string) error {

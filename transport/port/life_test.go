@@ -761,6 +761,18 @@ func TestBodyOfATicketsRequestIsTheLastOnItsConnection(t *testing.T) {
 	})
 }
 
+func TestErrorNamesTheServerThatEndsDuringEachLoad(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w")
+		w.change(func() {
+			w.answer = func(context.Context) *limpetv1.PortAnswer {
+				return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE, Ports: []*limpetv1.PortStatus{{Name: "web", Problem: "out of memory"}}}
+			}
+		})
+		f.get("/").want(502, "LOAD_FAILED", "port web: out of memory")
+	})
+}
+
 func TestTimeoutNamesTheServerThatDoesNotListen(t *testing.T) {
 	inCluster(t, func(f *fixture) {
 		w := f.startWorker("w")
