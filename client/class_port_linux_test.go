@@ -32,7 +32,7 @@ import (
 
 // preview calls the service's action with the same name in each of its hooks and methods.
 type preview struct {
-	limpet.Stored[struct{}]
+	limpet.Stored[struct{ Edits int }]
 
 	Web   limpet.Port
 	API   limpet.Port `grace:"2m" address:"public"`
@@ -437,6 +437,38 @@ func TestReloadWaitsForTheRunningMethodAndForASave(t *testing.T) {
 	s.wantPorts("after a failed Save", false, true)
 	wantNoError(t, s.load())
 	s.wantSteps("save a", "save a", "work a", "save a", "close a", "load a")
+}
+
+func TestSharedCallFromBeforeTheLatestCommitCausesNoReload(t *testing.T) {
+	var isNextLate atomic.Bool
+	assigned, committed := make(chan struct{}), make(chan struct{})
+	s := startPreviews(t, limpet.WithInterceptor(func(ctx context.Context, _ limpet.TaskInfo, next func(context.Context) error) error {
+		if isNextLate.Swap(false) {
+			close(assigned)
+			<-committed
+		}
+		return next(ctx)
+	}))
+	s.on("load", s.startServer)
+	wantNoError(t, s.load())
+	isNextLate.Store(true)
+	late, err := s.peek.Start(t.Context(), "a", struct{}{})
+	wantNoError(t, err)
+	<-assigned
+	s.on("work", func(limpet.Context) error {
+		s.instance.Load().State.Edits++
+		return nil
+	})
+	s.call(s.work)
+	s.crashServer()
+	close(committed)
+	_, err = late.Result(t.Context())
+	wantNoError(t, err)
+	s.call(s.peek)
+	s.wantSteps("load a", "work a", "peek a", "save a", "close a", "load a", "peek a")
+	if got := s.instance.Load().State.Edits; got != 1 {
+		t.Errorf("the new instance has %d edits, want 1", got)
+	}
 }
 
 // project has a server that works only while its folder has the file config.

@@ -129,10 +129,11 @@ func (s *instanceSet) runOrAbandon(task *taskContext, instance Stateful, method 
 }
 
 // awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can. Beside a running method, the
-// call joins an instance that has lost its server, because it may be the call that stops this method.
+// call joins an instance that has lost its server, because it may be the call that stops this method. It also joins if it was
+// assigned before the latest commit, because the new instance could load the state without that commit.
 func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, m *methodSettings, call *sharedCall) error {
 	defer s.beginAttempt(task, key.Key, key.Fence)()
-	prepareIfUnlocked := func() (wasUnlocked bool, err error) {
+	prepareIfUnlocked := func(needsLatestVersion bool) (wasUnlocked bool, err error) {
 		select {
 		case e.lock <- struct{}{}: // a released lock passes directly to a waiting call, so no call waits for it now
 			defer e.unlock()
@@ -142,11 +143,14 @@ func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key as
 		if task.Err() != nil { // a free run may have interrupted this call, and ended, since the last check
 			return true, context.Cause(task)
 		}
+		if needsLatestVersion && e.state != nil && !e.state.Adopt(key.version) {
+			return true, nil
+		}
 		e.times = task.times
 		return true, s.prepareInstance(task, e, &key, m)
 	}
 	if e.hasLostServer() {
-		if _, err := prepareIfUnlocked(); err != nil {
+		if _, err := prepareIfUnlocked(true); err != nil {
 			return err
 		}
 	}
@@ -155,7 +159,7 @@ func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key as
 		if changed == nil {
 			return err
 		}
-		wasUnlocked, err := prepareIfUnlocked()
+		wasUnlocked, err := prepareIfUnlocked(false)
 		if err != nil {
 			return err
 		}

@@ -384,6 +384,16 @@ async def test_reload_waits_for_the_running_call_but_a_shared_call_beside_it_doe
 
 
 @in_virtual_time
+async def test_shared_call_from_before_the_latest_commit_causes_no_reload(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = Worker({})
+    await worker.call()
+    worker.opened.needs_reload = True
+    monkeypatch.setattr(Task, "stored_version", "older")
+    await worker.call("peek")
+    assert worker.events == [*LOAD, "work", "peek"]
+
+
+@in_virtual_time
 async def test_shared_calls_wait_for_a_reload_that_has_begun() -> None:
     worker = Worker({"save": lambda: asyncio.sleep(3)})
     await worker.call()

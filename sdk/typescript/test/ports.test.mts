@@ -220,7 +220,7 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
     await action?.();
     return true;
   };
-  class Thing extends Stored<object> {
+  class Thing extends Stored<{ edits: number }> {
     folder = new Folder({ sticky: 'HARD' });
     web = new Port({ grace: '5s' });
     override async load() {
@@ -237,11 +237,14 @@ function scriptedWorker(script: Record<string, () => unknown> = {}) {
       await reach('restart');
       await this.web.start(['in-method']);
     }
+    edit() {
+      this.state.edits++;
+    }
     peek() {
       return reach('peek');
     }
   }
-  const definition = define(Thing, { state: {}, saves: 'onLeave', methods: { peek: { shared: true } } });
+  const definition = define(Thing, { state: { edits: 0 }, saves: 'onLeave', methods: { peek: { shared: true } } });
   const instances = new Instances(definition, { warn() {}, error() {} }, async (keys) => [...keys]);
   const requests: PortRequest[] = [];
   const serverless = new Set<PortRequest | undefined>();
@@ -372,6 +375,14 @@ test('a shared call reloads an instance that has lost its server, and others wai
   saved.open();
   await Promise.all([first, second]);
   assert.deepEqual(events, [...loading(1), ...reloading, 'peek', 'peek']);
+});
+
+test('a shared call from before the latest commit causes no reload, which would miss that commit', async () => {
+  const { events, call, loseServer } = scriptedWorker();
+  await call('edit');
+  loseServer();
+  await call('peek'); // all scripted tasks name the first version
+  assert.deepEqual(events, [...loading(1), 'peek']);
 });
 
 test('a failed save delays a reload, unless it gives up', async () => {

@@ -323,8 +323,7 @@ class Instances:
         entry = self._entries.enter(task.key)
         try:
             with entry.shared.track(task, method.title) as attempt:
-                # Beside a running call, the method gets the old instance. It may be the method that stops this call.
-                if entry.needs_reload and not entry.users and self._check_attempt(entry, task) == entry.instance.fence:
+                if self._must_reload_for_shared_call(entry, task):
                     async with self._entries.lock(task.key):
                         await self._close_for_ports(entry, method, task)
                 while not entry.shared.admit(attempt, self._check_attempt(entry, task)):
@@ -343,6 +342,16 @@ class Instances:
             view.check_unchanged(method.title)
             task.attach_commit(SHARED_COMMIT)
         return output
+
+    def _must_reload_for_shared_call(self, entry: Entry, task: Task) -> bool:
+        """Reports whether a shared call replaces an instance that has lost its server, instead of joining it.
+
+        Beside a running call, it joins, because it may be the call that stops this method. It also joins if it was
+        assigned before the latest commit, because the new instance could load the state without that commit.
+        """
+        if not entry.needs_reload or entry.users or self._check_attempt(entry, task) != entry.instance.fence:
+            return False
+        return entry.state is None or entry.state.adopt(task.stored_version or "")
 
     async def free(self, task: Task, reason: str = "") -> None:
         """Executes one attempt of a free run. After a failed `save`, it keeps the instance for the next attempt."""

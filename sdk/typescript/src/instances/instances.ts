@@ -78,8 +78,9 @@ export class Instances {
         const entry = this.#entries.get(task.key);
         if (!entry?.isOpen || entry.isGivenUp || entry.fence !== this.#fences.ofTask(task)) return undefined;
         // Beside a running call, the method gets the old instance. It may be the method that stops this call.
-        const mustReload = entry.ports?.needsReload && !this.#entries.queue.isBusy(task.key);
-        return mustReload ? undefined : entry;
+        if (!entry.ports?.needsReload || this.#entries.queue.isBusy(task.key)) return entry;
+        // If the call was assigned before the latest commit, a new instance could load the state without that commit.
+        return entry.state && !entry.state.adopt(task.store?.version ?? '') ? entry : undefined;
       },
       loadOrWait: (task, method, change) => this.#loadOrWait(task, method, change),
     });
