@@ -51,16 +51,15 @@ func nextRoomCheck(v state.View, t *state.TaskRun, deadline state.Instant) state
 	return min(deadline, v.Now().Add(RoomPatience-waited%RoomPatience))
 }
 
-// beginProtection is called when the run r has ended, and its key has the binding b. It returns the binding that is stored afterwards.
-func (m *Machine) beginProtection(b *state.Binding, r *state.Run) *state.Binding {
+// beginProtection is called when the run r has ended, and its key has the binding b.
+func (m *Machine) beginProtection(b *state.Binding, r *state.Run) {
 	s := m.st
 	if b.ProtectedUntil != 0 || !s.Has(feature.DisplacedKeys) || !s.MustVersion(r.Version).IsMethod() || s.MustTaskRun(r.Tasks[0]).Fence != b.Fence {
-		return b
+		return
 	}
 	next := *b
 	next.ProtectedUntil = endOfProtection(s.View, b)
 	s.SetBinding(&next)
-	return &next
 }
 
 // endOfProtection returns the end of a protection that begins now. It lasts as long as the key has been on its worker, within limits.

@@ -25,7 +25,8 @@ import (
 //
 // A server may call its key before it answers, directly or through other keys. Nothing links such a call to its request, so a
 // leaving key admits all runs in their order until its last report ends ([state.View.AdmitsRunsInGrace]). It then defers those
-// that haven't started, as any closing key does. So calls delay the key by at most one call beyond the grace.
+// that haven't started, as any closing key does. So calls delay the key by at most one call beyond the grace. A key admits
+// none after a deletion, an import or a call that releases it, because its instance has data that later calls must not see.
 //
 // A node loads a key with an ordinary call of the method [limpetv1.LoadMethod]. The end of this call counts as a short report.
 // Otherwise, two keys that compete for one place would evict each other before either request had been forwarded.

@@ -44,10 +44,20 @@ func (m *Machine) replaceStoredKey(id state.KeyID, next *state.StoredKey) {
 	m.releaseIfBound(id)
 }
 
+// releaseIfBound closes the binding of a key whose next call needs a new instance, even if the key is already closing.
 func (m *Machine) releaseIfBound(id state.KeyID) {
-	if b, isBound := m.st.Binding(id); isBound {
-		m.closeBinding(b, state.KeyReleased)
+	s := m.st
+	b, isBound := s.Binding(id)
+	if !isBound {
+		return
 	}
+	if w, isKnown := s.Worker(b.Worker); isKnown && w.Class(id.Space()).Ports != nil && s.Has(feature.CallsInGrace) {
+		b = new(*b)
+		b.IsRetired = true
+		s.SetBinding(b)
+		m.noteKey(id)
+	}
+	m.closeBinding(b, state.KeyReleased)
 }
 
 // wakeStoredKey is called when a timer of a key is due, or when a key without timers has expired.

@@ -224,6 +224,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	if current.End != stored.End {
 		b.End = current.End
 	}
+	b.IsRetired = current.IsRetired
 	if b != *current {
 		s.SetBinding(new(b))
 	}
@@ -383,8 +384,9 @@ func (m *Machine) markKeyWarm(t *state.TaskRun) {
 // leaveKey is called when a run that uses or frees a key has ended.
 func (m *Machine) leaveKey(r *state.Run) {
 	if b, isBound := m.st.Binding(r.Sticky.ID); isBound {
-		if b = m.beginProtection(b, r); r.Sticky.Release {
-			m.closeBinding(b, state.KeyReleased)
+		m.beginProtection(b, r)
+		if r.Sticky.Release {
+			m.releaseIfBound(b.ID)
 		}
 		m.awaitFirstRequest(r)
 	}

@@ -170,7 +170,7 @@ func (d *entryDiff) checkTrafficOf(id state.KeyID, seen *seenTraffic) bool {
 			delete(seen.byNode, node)
 		case !isBound || b.FreeRun != "":
 			d.observer.fail("entry %d: the key %s is freed %v into the grace of %v at %s", d.index, id.Name(), now.Sub(seen.mayLeaveSince), r.grace, node)
-		case d.view.Has(feature.CallsInGrace) && b.End != state.KeyMoved && !b.HasFailedLoad && d.view.OldestKeyRun(id, state.KeyDeferred) != nil:
+		case d.view.Has(feature.CallsInGrace) && b.End != state.KeyMoved && !b.HasFailedLoad && !b.IsRetired && d.view.OldestKeyRun(id, state.KeyDeferred) != nil:
 			d.observer.fail("entry %d: the key %s defers a call, for which the open request at %s may wait", d.index, id.Name(), node)
 		}
 	}

@@ -70,7 +70,7 @@ func (v View) IsInUse(b *Binding) bool {
 // AdmitsRunsInGrace reports whether a leaving key still admits runs, because an open request at its ports may wait for one.
 // A key that moves can't: its next run needs another worker, and later runs must not overtake that run.
 func (v View) AdmitsRunsInGrace(b *Binding) bool {
-	return b.Traffic != nil && b.LeavingSince != 0 && b.FreeRun == "" && b.End != KeyMoved && !b.HasFailedLoad && v.Has(feature.CallsInGrace)
+	return b.Traffic != nil && b.LeavingSince != 0 && b.FreeRun == "" && b.End != KeyMoved && !b.HasFailedLoad && !b.IsRetired && v.Has(feature.CallsInGrace)
 }
 
 // WaitsOnlyForRequests reports whether nothing but open requests at its ports keeps a closing key from its free run.

@@ -51,6 +51,8 @@ type Binding struct {
 	// Traffic is nil unless a node has requests for the key's ports. LeavingSince is the time from which they get their grace, or 0.
 	Traffic      *Traffic
 	LeavingSince Instant
+	// IsRetired is true if no further call may use the instance, even for an open request. Only classes with ports set it.
+	IsRetired bool
 	// Amount is what the key holds of its class's resource, or 0 if the cluster doesn't know its amount yet. IsClaimed is true if
 	// the process Process has been granted a claim, and so may have an instance.
 	Amount    Amount
@@ -102,6 +104,7 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Num(c, 29, &b.LateLoadSince)
 	codec.Num(c, 30, &b.AwaitsCallUntil)
 	codec.Num(c, 31, &b.SlowCloseAt)
+	codec.Flag(c, 32, &b.IsRetired)
 }
 
 // IsSlowToClose reports whether a key's free run has taken so long that it may hang. It is false for a stuck key.

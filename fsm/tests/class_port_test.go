@@ -211,6 +211,24 @@ func TestLeavingKeyRunsCallsUntilItsRequestsEnd(t *testing.T) {
 	checkDeadlines(t, []deadlineCase{{"shared calls get their grace after the requests", arrange, "key c/1", "one finishing released", "one freeing released"}})
 }
 
+// The old instance can have deleted data in memory, and its version doesn't show that if the key has stored nothing.
+func TestRetiredInstanceGetsNoCallInItsGrace(t *testing.T) {
+	const waits = `
+		? r.a => QUEUED ...
+		? key c/1 => one finishing ...
+		traffic n1 c/1 NONE
+		free c/1
+		? gets r.a => one cold ...`
+	playWithRestores(t, portMethods+portWorker("one", "idle=1h,age=25s")+idleKey("1")+"traffic n1 c/1 ACTIVE\n", []scenario{
+		{"after a deletion", "delete-key c/1" + callOfFolder + waits},
+		{"after a deletion in the grace", "sleep 25s\ndelete-key c/1" + callOfFolder + waits},
+		{"after an import", "import c/1 n=1" + callOfFolder + waits},
+		{"after destroy", "trigger last c.a sticky=c/1" + callOfFolder + "commit last.a destroy" + waits},
+		{"after a call with release", "trigger last c.a sticky=c/1 release" + callOfFolder + "complete last.a" + waits},
+		{"after such a call in the grace", "sleep 25s\ntrigger last c.a sticky=c/1 release" + callOfFolder + "complete last.a" + waits},
+	})
+}
+
 func TestEvictionOfKeysWithTraffic(t *testing.T) {
 	const third = "\ntrigger r c.a sticky=c/3\n"
 	playWithRestores(t, portMethods+portWorker("one", "max=2")+idleKey("1")+idleKey("2"), []scenario{
