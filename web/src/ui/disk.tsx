@@ -23,5 +23,5 @@ const shortages = { INODES: 'too few inodes', QUOTA: 'quota reached', UNWRITABLE
 export function diskSpaceFact(disk: DiskInfo | undefined): [string, ComponentChildren] {
   const space = disk?.space;
   const text = space && (shortages[space.shortage] || (num(space.totalBytes) > 0 && `${bytes(num(space.freeBytes))} of ${bytes(num(space.totalBytes))}`));
-  return ['Free space', disk?.status === 'full' ? <><Status value="failed" label="full" /> {text} <span class="muted">New folders avoid this disk.</span></> : text];
+  return ['Free space', disk?.status === 'full' ? <><Status value="FAILED" label="full" /> {text}. <span class="muted">New folders avoid this disk.</span></> : text];
 }
