@@ -58,6 +58,11 @@ func (m *Machine) noteFailedCall(t *state.TaskRun, report *limpetv1.ReportFailed
 	case times.GetMethodUs() != 0:
 		m.noteCompletedLoad(t)
 	case times.GetLoadUs() != 0:
+		if b.IsLoaded { // a reload has failed, and the next one that completes must end the worker's failures
+			b = new(*b)
+			b.IsLoaded = false
+			m.st.SetBinding(b)
+		}
 		if !report.GetNoRetry() {
 			m.countFailedLoad(b)
 		}

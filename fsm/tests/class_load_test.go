@@ -44,6 +44,8 @@ func TestWorkerIsAvoidedAfterThreeFailedLoads(t *testing.T) {
 		{"not with a completed load between them", fails("a", "b") + idleKey("x") + fails("c") + next("bad")},
 		{"not with a failed method between them", fails("a", "b") + "trigger x c.a sticky=c/x\nfail-method x.a" + fails("c") + next("bad")},
 		{"although a loaded key works", idleKey("x") + fails("a", "b") + idleKey("x") + fails("c") + next("good")},
+		{"although the other worker has an older failure", onlyOn("bad", forEachKey(failsAlone, "x")) + "sleep 1m" + fails("a", "b", "c") + next("good")},
+		{"not after a completed reload", onlyOn("good", idleKey("x")+forEachKey(failsAlone, "a", "b")+forEachKey(callKey+"fail-load KEY.a", "x")+idleKey("x")) + next("bad")},
 		{"not for refusals", forEachKey(callKey+"refuse-load KEY.a\nfree c/KEY", "a", "b", "c") + next("bad")},
 		{"for loads that hang", onlyOn("good", forEachKey("trigger KEY c.a sticky=c/KEY\nstart KEY.a", "a", "b", "c")) +
 			"sleep 59m\ncomplete long.a\nsleep 1m\npause bad\ntrigger long plain\nresume bad" + next("good")},
