@@ -76,7 +76,7 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 	if d.view.KeyNeed(run.Sticky.ID) == nil {
 		// The quick search skips the workers that may be avoided. That is right if it finds one whose loads don't fail.
 		w, score, hasSkipped := d.bestWorkerOfProfiles(run, t, next)
-		if !hasSkipped || (w != nil && w.LoadFailuresOf(run.Sticky.ID.Space()) == nil) {
+		if !hasSkipped || (w != nil && !w.LoadFailuresOf(run.Sticky.ID.Space()).IsBroken()) {
 			return w, reasonForScore(score)
 		}
 	}

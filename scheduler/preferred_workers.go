@@ -94,7 +94,7 @@ func (d *decider) couldStartSoon(w *state.Worker, run *state.Run, t *state.TaskR
 // for a busy worker rather than go to one of them, because a broken worker always has free slots, and would fail the whole queue.
 //
 // Bad keys make healthy workers fail too, but those have completed a load more recently than a broken one. So a worker is removed only
-// in favour of one whose failures have begun later, or that has none.
+// in favour of one whose failures have begun later, or are too few to count.
 func (d *decider) withoutBrokenWorkers(workers []*state.Worker, run *state.Run, t *state.TaskRun) []*state.Worker {
 	space := run.Sticky.ID.Space()
 	isAvoided := func(w *state.Worker) bool { return w.LoadFailuresOf(space).IsAvoided() }
@@ -102,7 +102,7 @@ func (d *decider) withoutBrokenWorkers(workers []*state.Worker, run *state.Run, 
 		return workers
 	}
 	workedUntil := func(w *state.Worker) state.Instant {
-		if f := w.LoadFailuresOf(space); f != nil {
+		if f := w.LoadFailuresOf(space); f.IsBroken() {
 			return f.Since
 		}
 		return math.MaxInt64
