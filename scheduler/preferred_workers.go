@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"math"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -66,7 +65,7 @@ func (d *decider) withoutFailuresOfKey(workers []*state.Worker, run *state.Run, 
 		return workers
 	}
 	mayWait := d.view.IsCall(t) && !d.isOverdue(t)
-	oldest := math.MaxInt // the first position in FailedOn of a possible worker, or -1 for a worker without a failure
+	oldest := len(need.FailedOn) // the first position in FailedOn of a possible worker, or -1 for a worker without a failure
 	for _, w := range workers {
 		if (d.view.HasRoomFor(w, need.ID) && d.hasSlot(w, t)) || (mayWait && d.couldStartSoon(w, run, t)) {
 			oldest = min(oldest, slices.Index(need.FailedOn, w.ID))
@@ -105,7 +104,7 @@ func (d *decider) withoutBrokenWorkers(workers []*state.Worker, run *state.Run, 
 		if f := w.LoadFailuresOf(space); f.IsBroken() {
 			return f.Since
 		}
-		return math.MaxInt64
+		return d.view.Now() + 1
 	}
 	var latest, latestWithFiles state.Instant
 	for _, w := range workers {
