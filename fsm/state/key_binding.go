@@ -61,7 +61,7 @@ type Binding struct {
 	HasFailedLoad bool
 	// MakesRoomFor is the [KeyNeed.ReservedSeq] of the reservation for which the key closes, or 0.
 	MakesRoomFor Seq
-	// IsLoaded is true if a method has begun in the process Process. Until then, LateLoadSince is the time at which a call
+	// IsLoaded is true if a method has begun in the process Process since the last failed load. Until then, LateLoadSince is when a call
 	// first timed out, or 0, and the key counts as in use until AwaitsCallUntil. See fsm/class_load.go.
 	IsLoaded                       bool
 	LateLoadSince, AwaitsCallUntil Instant
