@@ -6,6 +6,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -116,8 +117,12 @@ func (m *Machine) reportTraffic(c *limpetv1.ReportTraffic) (Result, *Refusal) {
 			continue
 		}
 		b, _ := s.Binding(id)
+		isStarting := k.GetState() == limpetv1.KeyTraffic_STATE_STARTING && s.Has(feature.SlowLoads)
+		if isStarting {
+			b = protectStart(s.View, b)
+		}
 		report := state.NodeTraffic{
-			Node: node, IsActive: k.GetState() == limpetv1.KeyTraffic_STATE_ACTIVE, Until: s.Now().Add(TrafficLease),
+			Node: node, IsActive: isStarting || k.GetState() == limpetv1.KeyTraffic_STATE_ACTIVE, Until: s.Now().Add(TrafficLease),
 			Grace: time.Duration(min(max(k.GetGraceMs(), 0), limpetv1.MaxPortGrace.Milliseconds())) * time.Millisecond,
 		}
 		if k.GetState() == limpetv1.KeyTraffic_STATE_NONE {
@@ -130,6 +135,16 @@ func (m *Machine) reportTraffic(c *limpetv1.ReportTraffic) (Result, *Refusal) {
 		res.Ignored = false
 	}
 	return res, nil
+}
+
+// protectStart returns a copy of b that no key can displace before the node has renewed its report. A server that never listens
+// keeps its room only for as long as a load could.
+func protectStart(s state.View, b *state.Binding) *state.Binding {
+	next := *b
+	if b.ProtectedUntil != 0 { // otherwise, its first call still protects the key
+		next.ProtectedUntil = max(b.ProtectedUntil, min(s.Now().Add(TrafficLease), b.Since.Add(maxLateLoad)))
+	}
+	return &next
 }
 
 // setNodeTraffic stores a binding with a report, which replaces the earlier report of its node, and the report of a load.

@@ -160,9 +160,13 @@ func (g *Gateway) mayBeAwaited(ctx context.Context, x *exchange, found fsm.Insta
 }
 
 // dial opens a connection to an instance. If the answer is CONNECTED, x has the connection.
-func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) *limpetv1.PortAnswer {
+func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) (answer *limpetv1.PortAnswer) {
 	inst, via := g.beginDial(id)
-	defer g.endDial(inst)
+	defer func() {
+		isStarting := func(p *limpetv1.PortStatus) bool { return p.GetProcess() == limpetv1.PortStatus_PROCESS_STARTING }
+		hasFailed := answer.GetOutcome() == limpetv1.PortAnswer_FAILED
+		g.endDial(inst, x.ctx.Err() != nil || (hasFailed && slices.ContainsFunc(answer.GetPorts(), isStarting)))
+	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(inst.life, cancel)() //nolint:contextcheck // the dial also ends with its instance, because a frozen worker doesn't answer

@@ -8,6 +8,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/net/tunnel"
 )
@@ -29,6 +30,8 @@ const (
 	// slowDialTime is the time from which a dial counts as traffic, because the worker is then starting the server. Quick dials
 	// don't count, or each try during a load would cost two reports.
 	slowDialTime = 500 * time.Millisecond
+	// slowStartTime is the time from which a dial protects its key's room. Until then, the protection after the load is enough.
+	slowStartTime = fsm.RoomPatience / 2
 )
 
 // instanceID identifies an instance.
@@ -110,9 +113,16 @@ func (g *Gateway) useInstance(id instanceID) *instance {
 	return inst
 }
 
-// isExpected reports whether an instance has a request without a connection: a slow dial, or a caller that may return. The caller must hold mu.
-func (g *Gateway) isExpected(inst *instance, now time.Duration) bool {
-	return (inst.dials > 0 && now-inst.dialsFrom >= slowDialTime) || (now < inst.expectedUntil && g.stopping.Err() == nil)
+// waitForServer returns how long requests have waited for a connection to an instance. A caller that may return counts as a long wait.
+// The caller must hold mu.
+func (g *Gateway) waitForServer(inst *instance, now time.Duration) time.Duration {
+	switch {
+	case now < inst.expectedUntil && g.stopping.Err() == nil:
+		return MaxWait
+	case inst.dials > 0:
+		return now - inst.dialsFrom
+	}
+	return 0
 }
 
 // beginDial returns the instance with an ID, and the node to ask first. The caller must call endDial.
@@ -126,9 +136,13 @@ func (g *Gateway) beginDial(id instanceID) (inst *instance, via string) {
 	return inst, inst.via
 }
 
-func (g *Gateway) endDial(inst *instance) {
+// endDial ends a dial. isUnfinished is true if the dial has ended before the server's start, so that its caller may return.
+func (g *Gateway) endDial(inst *instance, isUnfinished bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if now := g.now(); isUnfinished && now-inst.dialsFrom >= slowDialTime {
+		inst.expectedUntil = now + returnPatience
+	}
 	inst.dials--
 }
 
@@ -211,7 +225,7 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 		cutAll = errCutOff
 	}
 	isEnding := cutAll != nil || found.IsLeaving || g.stopping.Err() != nil
-	exchanges, expired, isExpected := g.inspect(inst, now, isEnding, exists)
+	exchanges, expired, waited := g.inspect(inst, now, isEnding, exists)
 	for _, conn := range expired {
 		_ = conn.stream.Close()
 	}
@@ -254,7 +268,9 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 		return limpetv1.KeyTraffic_STATE_ACTIVE, exists
 	case found.IsInGrace: // late requests must not admit further ones, or the key would stay for its whole grace
 		return limpetv1.KeyTraffic_STATE_QUIET, exists
-	case awaiting > 0 || isExpected || (last != 0 && now-last < limit):
+	case waited >= slowStartTime && view.Has(feature.SlowLoads):
+		return limpetv1.KeyTraffic_STATE_STARTING, exists
+	case awaiting > 0 || waited >= slowDialTime || (last != 0 && now-last < limit):
 		return limpetv1.KeyTraffic_STATE_ACTIVE, exists
 	case answers > 0:
 		return limpetv1.KeyTraffic_STATE_QUIET, exists
@@ -264,7 +280,7 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 
 // inspect returns the exchanges of an instance, and removes the idle connections that the caller must close. It forgets an instance
 // that doesn't exist in the same step, so that no exchange can join it unseen.
-func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bool) (exchanges []*exchange, expired []*serverConn, isExpected bool) {
+func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bool) (exchanges []*exchange, expired []*serverConn, waited time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !exists {
@@ -280,7 +296,7 @@ func (g *Gateway) inspect(inst *instance, now time.Duration, isEnding, exists bo
 		}
 	}
 	inst.idle = slices.Delete(inst.idle, 0, len(expired))
-	return exchanges, expired, g.isExpected(inst, now)
+	return exchanges, expired, g.waitForServer(inst, now)
 }
 
 // forget removes an instance. The caller must hold mu.

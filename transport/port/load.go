@@ -24,6 +24,9 @@ import (
 // A load can outlast the requests that wait for it, and end just before their callers return. Another key would then take the room,
 // and two slow keys could evict each other for ever. So the node follows the load for returnPatience after the last such request, and
 // reports the new instance as active until then.
+//
+// A server that load hasn't awaited can be just as slow. While callers wait for it, or may return, the node reports the instance
+// as starting, which protects its room like a running load.
 
 // The pauses after a load keep a key whose instance never appears from filling the log.
 const (

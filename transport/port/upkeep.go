@@ -100,7 +100,7 @@ func (g *Gateway) runUpkeep() {
 		var usage []instanceTraffic
 		for _, inst := range instances {
 			traffic, exists := g.checkInstance(inst, view, current)
-			inst.isActive.Store(traffic == limpetv1.KeyTraffic_STATE_ACTIVE)
+			inst.isActive.Store(traffic == limpetv1.KeyTraffic_STATE_ACTIVE || traffic == limpetv1.KeyTraffic_STATE_STARTING)
 			if exists {
 				usage = append(usage, instanceTraffic{inst, traffic})
 			}
@@ -139,7 +139,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 		}
 	}
 	for _, inst := range g.instances {
-		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && inst.dials == 0 && !inst.isActive.Load() && !g.isExpected(inst, now)
+		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && inst.dials == 0 && !inst.isActive.Load() && g.waitForServer(inst, now) == 0
 		if isUnused && inst.reported == limpetv1.KeyTraffic_STATE_NONE && !u.isInReport {
 			g.forget(inst)
 		}

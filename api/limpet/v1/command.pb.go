@@ -849,6 +849,8 @@ const (
 	KeyTraffic_STATE_QUIET KeyTraffic_State = 1
 	// A request awaits its answer, or bytes flow. The key isn't idle.
 	KeyTraffic_STATE_ACTIVE KeyTraffic_State = 2
+	// Like STATE_ACTIVE, and callers wait for a slow server, so no other key displaces a key that is new on its worker. Since level 11.
+	KeyTraffic_STATE_STARTING KeyTraffic_State = 3
 )
 
 // Enum value maps for KeyTraffic_State.
@@ -857,11 +859,13 @@ var (
 		0: "STATE_NONE",
 		1: "STATE_QUIET",
 		2: "STATE_ACTIVE",
+		3: "STATE_STARTING",
 	}
 	KeyTraffic_State_value = map[string]int32{
-		"STATE_NONE":   0,
-		"STATE_QUIET":  1,
-		"STATE_ACTIVE": 2,
+		"STATE_NONE":     0,
+		"STATE_QUIET":    1,
+		"STATE_ACTIVE":   2,
+		"STATE_STARTING": 3,
 	}
 )
 
@@ -12806,7 +12810,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vincarnation\x18\b \x01(\tR\vincarnation\"N\n" +
 	"\rReportTraffic\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12)\n" +
-	"\x04keys\x18\x02 \x03(\v2\x15.limpet.v1.KeyTrafficR\x04keys\"\xf1\x01\n" +
+	"\x04keys\x18\x02 \x03(\v2\x15.limpet.v1.KeyTrafficR\x04keys\"\x85\x02\n" +
 	"\n" +
 	"KeyTraffic\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x14\n" +
@@ -12814,12 +12818,13 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
 	"\x05fence\x18\x04 \x01(\x03R\x05fence\x121\n" +
 	"\x05state\x18\x05 \x01(\x0e2\x1b.limpet.v1.KeyTraffic.StateR\x05state\x12\x19\n" +
-	"\bgrace_ms\x18\x06 \x01(\x03R\agraceMs\":\n" +
+	"\bgrace_ms\x18\x06 \x01(\x03R\agraceMs\"N\n" +
 	"\x05State\x12\x0e\n" +
 	"\n" +
 	"STATE_NONE\x10\x00\x12\x0f\n" +
 	"\vSTATE_QUIET\x10\x01\x12\x10\n" +
-	"\fSTATE_ACTIVE\x10\x02\"g\n" +
+	"\fSTATE_ACTIVE\x10\x02\x12\x12\n" +
+	"\x0eSTATE_STARTING\x10\x03\"g\n" +
 	"\x15ConfirmRemovedFolders\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1d\n" +

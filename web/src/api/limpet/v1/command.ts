@@ -1838,6 +1838,8 @@ export const KeyTraffic_State = {
   STATE_QUIET: "STATE_QUIET",
   /** STATE_ACTIVE - A request awaits its answer, or bytes flow. The key isn't idle. */
   STATE_ACTIVE: "STATE_ACTIVE",
+  /** STATE_STARTING - Like STATE_ACTIVE, and callers wait for a slow server, so no other key displaces a key that is new on its worker. Since level 11. */
+  STATE_STARTING: "STATE_STARTING",
 } as const;
 
 export type KeyTraffic_State = typeof KeyTraffic_State[keyof typeof KeyTraffic_State];
@@ -1846,6 +1848,7 @@ export namespace KeyTraffic_State {
   export type STATE_NONE = typeof KeyTraffic_State.STATE_NONE;
   export type STATE_QUIET = typeof KeyTraffic_State.STATE_QUIET;
   export type STATE_ACTIVE = typeof KeyTraffic_State.STATE_ACTIVE;
+  export type STATE_STARTING = typeof KeyTraffic_State.STATE_STARTING;
 }
 
 /** ConfirmRemovedFolders reports that a disk no longer has the folders of some deleted keys. Since level 10. */
