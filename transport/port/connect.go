@@ -140,12 +140,20 @@ func (g *Gateway) tryConnect(ctx context.Context, x *exchange) (state.WorkerID, 
 		return found.Worker, needsLoad, nil
 	case outcome == limpetv1.PortAnswer_UNKNOWN_PORT:
 		return found.Worker, noObstacle, unknownPortError(x.to.Port, answer.GetPorts())
+	case isStillStarting(answer):
+		return found.Worker, noObstacle, stillStartingError(answer.GetError())
 	case outcome != limpetv1.PortAnswer_NO_TUNNEL:
 		return found.Worker, noObstacle, serverError(answer.GetError())
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && g.findTunnel(found.Worker) != nil:
 		return found.Worker, isSlow, nil
 	}
 	return found.Worker, lacksTunnel, nil
+}
+
+// isStillStarting reports whether a worker has stopped waiting for a server whose start goes on.
+func isStillStarting(answer *limpetv1.PortAnswer) bool {
+	ports := answer.GetPorts()
+	return answer.GetOutcome() == limpetv1.PortAnswer_FAILED && len(ports) > 0 && ports[0].GetProcess() == limpetv1.PortStatus_PROCESS_STARTING
 }
 
 // mayBeAwaited reports whether an open request of a leaving instance may wait for x: x has a token and is no WebSocket, a request from
@@ -162,11 +170,7 @@ func (g *Gateway) mayBeAwaited(ctx context.Context, x *exchange, found fsm.Insta
 // dial opens a connection to an instance. If the answer is CONNECTED, x has the connection.
 func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) (answer *limpetv1.PortAnswer) {
 	inst, via := g.beginDial(id)
-	defer func() {
-		isStarting := func(p *limpetv1.PortStatus) bool { return p.GetProcess() == limpetv1.PortStatus_PROCESS_STARTING }
-		hasFailed := answer.GetOutcome() == limpetv1.PortAnswer_FAILED
-		g.endDial(inst, x.ctx.Err() != nil || (hasFailed && slices.ContainsFunc(answer.GetPorts(), isStarting)))
-	}()
+	defer func() { g.endDial(inst, x.ctx.Err() != nil || isStillStarting(answer)) }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(inst.life, cancel)() //nolint:contextcheck // the dial also ends with its instance, because a frozen worker doesn't answer

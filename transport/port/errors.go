@@ -54,7 +54,7 @@ var (
 // After these errors, the server may have acted on the request.
 var (
 	errInstanceGone = cutError("the key's instance has ended before it has answered")
-	errKeyLeaves    = cutError("the key leaves its worker, and its server has not answered within the port's grace")
+	errKeyLeaves    = cutError("the key leaves its worker, and its server has not answered within the port's grace, or within half of the drain's remaining time")
 	errCutOff       = cutError(fmt.Sprintf("this node has had no leader for %v, so it has closed its connections; use another node", MaxStaleness))
 	errNodeStopped  = cutError("this node has shut down before the server has answered")
 	errCallerLeft   = &failure{status: http.StatusServiceUnavailable, outcome: metrics.PortCancelled, text: "the request was cancelled, or its ticket has ended"}
@@ -83,6 +83,13 @@ func timeoutError(reason string) error {
 	return &failure{
 		status: http.StatusServiceUnavailable, outcome: metrics.PortUnavailable, retryAfter: retryAfterWait,
 		text: fmt.Sprintf("the key's instance was not ready within %d seconds", MaxWait/time.Second), detail: reason,
+	}
+}
+
+func stillStartingError(detail string) error {
+	return &failure{
+		status: http.StatusServiceUnavailable, outcome: metrics.PortUnavailable, retryAfter: retryAfterWait,
+		text: "the port's server doesn't listen yet", detail: input.Clean(detail),
 	}
 }
 

@@ -93,3 +93,13 @@ func TestServerThatNeverListensKeepsItsRoomForTenMinutes(t *testing.T) {
 		callers.Wait()
 	})
 }
+
+func TestCallerOfAStartingServerIsToldToReturn(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w", "max=1").startSlowly(45 * time.Second)
+		if after := f.get("/").want(503, "UNAVAILABLE", "still starting").Header.Get("Retry-After"); after != "5" {
+			f.t.Errorf("got Retry-After %q, want 5", after)
+		}
+		f.get("/").wantOK("w a")
+	})
+}
