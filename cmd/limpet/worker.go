@@ -197,7 +197,7 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 				note = c.noWorkersNote()
 			}
 			if !c.isForPrograms() { // programs get the warnings as a field
-				c.warnAboutLabels(workers)
+				c.warnAboutWorkers(workers)
 			}
 			return workers, note, err
 		},
@@ -222,8 +222,8 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 	return cmd
 }
 
-// warnAboutLabels prints the first different warnings about the labels of workers.
-func (c *client) warnAboutLabels(workers []*limpetv1.WorkerInfo) {
+// warnAboutWorkers prints the first different warnings about workers, such as failing loads and unused labels.
+func (c *client) warnAboutWorkers(workers []*limpetv1.WorkerInfo) {
 	const most = 3
 	var seen []string
 	for _, w := range workers {

@@ -214,7 +214,7 @@ func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out [
 
 func (s *Service) explainWorker(v state.View, w *state.Worker) *limpetv1.Explanation {
 	out := s.cfg.Explainer.Worker(v, w)
-	for _, text := range (&labelChecker{}).warnings(v, w) {
+	for _, text := range append(loadWarnings(w), (&labelChecker{}).warnings(v, w)...) {
 		out.Facts = append(out.Facts, &limpetv1.ExplainedFact{Topic: "warning", Text: text})
 	}
 	return out

@@ -1358,7 +1358,7 @@ type WorkerInfo struct {
 	Keys int64 `protobuf:"varint,22,opt,name=keys,proto3" json:"keys,omitempty"`
 	// The same for up to 100 spaces, ordered by name. It includes empty spaces for which the worker has a label.
 	KeySpaces []*WorkerKeySpace `protobuf:"bytes,23,rep,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"`
-	// Warnings about labels that are meant for the cluster, but probably have no effect.
+	// Warnings about failing loads, and about labels for the cluster that probably have no effect.
 	Warnings []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// True if the worker has registered with a companion: a process that reports its end, and takes part in gossip for it.
 	Companion bool `protobuf:"varint,25,opt,name=companion,proto3" json:"companion,omitempty"`

@@ -324,7 +324,7 @@ export interface WorkerInfo {
   keys: string;
   /** The same for up to 100 spaces, ordered by name. It includes empty spaces for which the worker has a label. */
   keySpaces: WorkerKeySpace[];
-  /** Warnings about labels that are meant for the cluster, but probably have no effect. */
+  /** Warnings about failing loads, and about labels for the cluster that probably have no effect. */
   warnings: string[];
   /** True if the worker has registered with a companion: a process that reports its end, and takes part in gossip for it. */
   companion: boolean;
