@@ -100,6 +100,7 @@ func (d *Disk) Sweep(ctx context.Context) error {
 }
 
 // check calls CheckFolders with a new measurement of the disk. It fails if the request is about another home than the cluster's.
+// It also fails if the directory has become another disk, because the answer would call all folders of that disk outdated.
 func (d *Disk) check(ctx context.Context, request *limpetv1.CheckFoldersRequest) (*limpetv1.CheckFoldersResponse, error) {
 	request.DiskSpace = d.measure(ctx)
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -113,6 +114,9 @@ func (d *Disk) check(ctx context.Context, request *limpetv1.CheckFoldersRequest)
 	}
 	if request.GetHome() != "" && request.GetHome() != response.GetHome() {
 		return nil, errOtherHome
+	}
+	if request.GetDiskSpace().GetShortage() == limpetv1.DiskSpace_REPLACED {
+		return nil, errOtherID
 	}
 	return response, nil
 }

@@ -458,6 +458,32 @@ func TestReplacedDiskGetsNoFolders(t *testing.T) {
 	}
 }
 
+func TestReplacedDiskIsNotCleanedUp(t *testing.T) {
+	c, root := newCluster(), t.TempDir()
+	old := c.start(t, root)
+	must(t, os.RemoveAll(root))
+	w := c.start(t, root)
+	w.use(soft, "k", "", "1")
+	err := old.Sweep(t.Context())
+	shortage := c.shortage
+	w.use(soft, "k", "1", "2")
+	if wantError(t, err, errOtherID); shortage != limpetv1.DiskSpace_REPLACED {
+		t.Errorf("got the shortage %v", shortage)
+	}
+}
+
+func TestCopyInThePlaceOfALinkIsDeletedWithItsFolder(t *testing.T) {
+	c := newCluster()
+	w := c.start(t, t.TempDir())
+	path := w.use(hard, "k", "", "1")
+	link := strings.TrimSuffix(w.recordOf(hard, path), recordSuffix)
+	must(t, errors.Join(removeIfExists(link), os.CopyFS(link, os.DirFS(path))))
+	w.use(hard, "k", "1", "2")
+	c.deleteKey(hard, "k")
+	w.sweep()
+	wantNoKeys(t, w.path)
+}
+
 func TestHardFolderIsDiscardedIfItsKeyLeavesDuringTheFirstLoad(t *testing.T) {
 	w := newCluster().start(t, t.TempDir())
 	f := w.open(hard, "k")

@@ -319,12 +319,17 @@ func (k keyDir) moveToTrash(id string) error {
 			if err := RemoveTree(path); err != nil {
 				return err
 			}
-			return removeIfExists(k.longPath(id))
+			return RemoveTree(k.longPath(id))
 		})
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
-	return k.disk.change(func() error { return errors.Join(removeIfExists(k.longPath(id)), removeIfExists(k.recordPath(id))) })
+	// A program that follows links, such as scp, replaces the link with a copy of the folder. If the folder is missing, that copy stays.
+	removeLink := removeIfExists
+	if err == nil {
+		removeLink = RemoveTree
+	}
+	return k.disk.change(func() error { return errors.Join(removeLink(k.longPath(id)), removeIfExists(k.recordPath(id))) })
 }
 
 func removeIfExists(path string) error {
