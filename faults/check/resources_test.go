@@ -56,8 +56,10 @@ func plantedTurnHistories() []plantedHistory {
 	first := []ev{call("l", 1), call("k", 10), {Kind: history.LoadBegan, Key: "l", Incarnation: "p", At: s}}
 	servedAt := func(at time.Duration) history.History {
 		return history.History{
-			{Kind: history.CallsRepeated, Key: "k", Limit: 10 * s, Due: 15 * s}, {Kind: history.RunCreated, Run: "r", Key: "k", Mode: history.Method},
-			{Kind: history.RunFinal, Run: "r", Status: history.Completed, At: at}, {Kind: history.FaultsEnded, At: time.Hour},
+			{Kind: history.CallsRepeated, Key: "k", Limit: 10 * s, Due: 15 * s},
+			{Kind: history.RunCreated, Run: "r", Key: "k", Mode: history.Method},
+			{Kind: history.RunFinal, Run: "r", Status: history.Completed, At: at},
+			{Kind: history.FaultsEnded, At: time.Hour},
 		}
 	}
 	return []plantedHistory{

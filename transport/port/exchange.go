@@ -109,7 +109,7 @@ func (x *exchange) run() error {
 	x.interrupted.Add(1)
 	defer x.finish(context.AfterFunc(x.ctx, x.interrupt))
 
-	answer, err := x.roundTrip(x.newRequest())
+	answer, err := x.roundTrip(x.newRequest()) //nolint:bodyclose // Close would read the rest; finish ends the connection instead
 	if err == nil {
 		err = x.editAnswer(answer)
 	}
@@ -359,7 +359,7 @@ func (x *exchange) copyBody(answer *http.Response) error {
 		n, readErr := answer.Body.Read(buffer)
 		var err error
 		if n > 0 {
-			_, err = x.w.Write(buffer[:n])
+			_, err = x.w.Write(buffer[:n]) //nolint:gosec // a page has its own origin, and other answers are sandboxed
 		}
 		pool.Put(buffer)
 		switch {

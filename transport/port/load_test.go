@@ -1,3 +1,4 @@
+//nolint:bodyclose // the fixture closes its connections at the end of the test
 package port_test
 
 import (

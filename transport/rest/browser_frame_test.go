@@ -17,14 +17,14 @@ const (
 // openPage opens a new URL with headers that are separated by |. It returns the origin, and the header Cookie of later requests.
 func (b *portsCluster) openPage(headers string) (origin, cookies string) {
 	origin, ticket := b.createURL("")
-	cookies = "Cookie: app=1"
+	pairs := []string{"Cookie: app=1"}
 	for _, c := range b.visit(http.MethodGet, origin+"/?limpet-ticket="+ticket, strings.Split(headers, "|")...).Result().Cookies() {
 		if !strings.HasPrefix(c.Name, "__Host-limpet") || !c.HttpOnly || !c.Partitioned {
 			b.t.Errorf("got the cookie %v", c)
 		}
-		cookies += "; " + c.Name + "=" + c.Value
+		pairs = append(pairs, c.Name+"="+c.Value)
 	}
-	return origin, cookies
+	return origin, strings.Join(pairs, "; ")
 }
 
 // editAnswer returns the headers that a page gets for a header of its server. The page was opened as by openPage.

@@ -191,7 +191,7 @@ func (s *portServer) open(request portsRequest, report func(*workerport.Instance
 		}
 		spec.Ports = append(spec.Ports, wanted)
 	}
-	awaitLock := func() (*os.File, error) { return nil, invalid }
+	var awaitLock func() (*os.File, error)
 	if request.Folder != 0 && invalid == nil {
 		awaitLock = s.folders.lockOf(request.Folder)
 	}
@@ -201,8 +201,11 @@ func (s *portServer) open(request portsRequest, report func(*workerport.Instance
 	s.instances[request.ID] = inst
 	s.mu.Unlock()
 	go func() {
-		var err error
-		if spec.Lock, err = awaitLock(); err == nil {
+		err := invalid
+		if awaitLock != nil {
+			spec.Lock, err = awaitLock()
+		}
+		if err == nil {
 			inst.ports, err = s.host.Open(spec)
 		}
 		if err != nil {

@@ -60,7 +60,7 @@ func usageOf(path string) Usage {
 		return Usage{}
 	}
 	// Some file systems report the highest possible number for "no limit".
-	count := func(n, unit uint64) int64 { return int64(min(n, math.MaxInt64/max(unit, 1)) * unit) } //nolint:gosec // it is limited
+	count := func(n, unit uint64) int64 { return int64(min(n, math.MaxInt64/max(unit, 1)) * unit) }
 	block := blockBytes(&stat)
 	//nolint:unconvert // the types differ between systems
 	return Usage{count(uint64(stat.Bavail), block), count(stat.Blocks, block), count(uint64(stat.Ffree), 1), count(stat.Files, 1)}

@@ -9,8 +9,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/text/naming"
 	"golang.org/x/sys/unix"
+
+	"github.com/limpet-dev/limpet/internal/text/naming"
 )
 
 func TestDeletingFollowsNoLink(t *testing.T) {

@@ -205,6 +205,7 @@ func TestRequestRepeatsAFailedStart(t *testing.T) {
 	t.Parallel()
 	for name, options := range map[string]Command{"awaited": {}, "in load": {InLoad: true}, "without waiting": {NoWait: true}} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			f := newFixture(t)
 			f.touch("broken")
 			options.Args, options.Dir = f.server("fragile").Args, f.dir
