@@ -389,7 +389,7 @@ async def load_earlier_calls(task: Task) -> None:
 
 
 def _end_stale(task: Task) -> NoReturn:
-    task.cancel("its key has moved, or was deleted")
+    task.cancel("its key has moved, was deleted, or must leave a full disk")
     raise asyncio.CancelledError
 
 

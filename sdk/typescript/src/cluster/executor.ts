@@ -122,7 +122,7 @@ export class Attempt implements Task {
     const { executor, handler, key, signal } = this;
     return {
       open: (fence, onLost) => executor.link.folders.open(handler.space, { key, fence }, signal, onLost),
-      cancelAttempt: () => executor.takeBack(this, 'its key has moved, or was deleted', 'info'),
+      cancelAttempt: () => executor.takeBack(this, 'its key has moved, was deleted, or must leave a full disk', 'info'),
     };
   }
 
