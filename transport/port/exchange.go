@@ -71,6 +71,7 @@ type exchange struct {
 	phase              atomic.Int32
 	isEnding           atomic.Bool
 	toCaller, toServer stallClock
+	hasPlannedCut      bool // only the upkeep uses it
 
 	// Only the goroutine that receives the answer uses these fields.
 	reader *bufio.Reader

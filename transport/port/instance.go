@@ -211,8 +211,8 @@ func (g *Gateway) checkCurrent(id instanceID, now time.Duration) error {
 	return nil
 }
 
-// checkInstance ends the connections of an instance that must end, and returns its traffic. It returns false if the instance is gone.
-// view must have the present time, and be newer than the instance.
+// checkInstance plans the cuts of the exchanges that must end, and returns the instance's other traffic. It returns false if the
+// instance is gone. view must have the present time, and be newer than the instance.
 func (g *Gateway) checkInstance(inst *instance, view state.View, current *round) (traffic limpetv1.KeyTraffic_State, exists bool) {
 	found, exists := fsm.FindInstance(view, inst.id.key)
 	exists = exists && inst.id.matches(found)
@@ -233,6 +233,9 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 	var awaiting, answers, sockets int
 	hasEarlyRequest := false
 	for _, x := range exchanges {
+		if x.hasPlannedCut {
+			continue
+		}
 		why := cutAll
 		if why == nil && isEnding {
 			why = g.findReasonToCut(x, view, found, now)
@@ -242,13 +245,11 @@ func (g *Gateway) checkInstance(inst *instance, view state.View, current *round)
 		}
 		if why == nil {
 			current.stalled = appendIfStalled(current.stalled, x, now)
-		} else {
-			x.awaitTurnToEnd()
 		}
 		hasEarlyRequest = hasEarlyRequest || (why == nil && !x.isLate)
 		switch phase := x.phase.Load(); {
 		case why != nil:
-			x.cut(why)
+			current.planCut(x, why)
 		case phase == awaitsAnswer:
 			awaiting++
 		case phase == copiesAnswer:

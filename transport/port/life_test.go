@@ -474,6 +474,27 @@ func TestConnectionsThatEndTogetherTakeTurns(t *testing.T) {
 	}
 }
 
+func TestLastReportDoesNotWaitForTheTurnsOfCuts(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		f.startWorker("w").setUsualServer()
+		var all []*callerSide
+		for range 150 {
+			all = append(all, f.openSocket())
+		}
+		time.Sleep(round)
+		f.wantTraffic("n1 active")
+		go f.node.Gateway.Stop()
+		for f.traffic() != "" {
+			time.Sleep(time.Millisecond)
+		}
+		f.takes(19*time.Millisecond, 20*time.Millisecond, func() {
+			for _, c := range all {
+				wantBytes(f.t, c.reader, goingAway)
+			}
+		})
+	})
+}
+
 func TestCloseFramesTakeTurns(t *testing.T) {
 	inCluster(t, func(f *fixture) {
 		f.startWorker("w").setUsualServer()

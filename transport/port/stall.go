@@ -56,8 +56,8 @@ func appendIfStalled(stalled []stalledExchange, x *exchange, now time.Duration) 
 
 // cutStalled cuts exchanges until the node has room for the rest. It begins with the tenant that has the most, with its user that
 // has the most, and with that user's longest stalled one. So nobody's stalled connections can displace those of others.
-func (g *Gateway) cutStalled(stalled []stalledExchange) {
-	room := maxStalledFor(g.cfg.Memory)
+func (g *Gateway) cutStalled(current *round) {
+	stalled, room := current.stalled, maxStalledFor(g.cfg.Memory)
 	if len(stalled) <= room {
 		return
 	}
@@ -65,8 +65,7 @@ func (g *Gateway) cutStalled(stalled []stalledExchange) {
 	sortByRank(stalled, func(to *Request) string { return string(to.Key.Tenant()) + "/" + to.User })
 	sortByRank(stalled, func(to *Request) string { return string(to.Key.Tenant()) })
 	for _, s := range stalled[room:] {
-		s.x.awaitTurnToEnd()
-		s.x.cut(errTooManyStalled)
+		current.planCut(s.x, errTooManyStalled)
 	}
 }
 

@@ -61,6 +61,27 @@ type round struct {
 	checksCallers bool
 	exchanges     int
 	stalled       []stalledExchange
+	cuts          []plannedCut
+}
+
+// plannedCut is an exchange that must end with the error why.
+type plannedCut struct {
+	x   *exchange
+	why error
+}
+
+// planCut adds x to the round's cuts. Later rounds ignore x.
+func (r *round) planCut(x *exchange, why error) {
+	x.hasPlannedCut = true
+	r.cuts = append(r.cuts, plannedCut{x, why})
+}
+
+// cutInTurns runs beside the loop, because thousands of turns take seconds, and the barriers and reports must go on.
+func cutInTurns(cuts []plannedCut) {
+	for _, c := range cuts {
+		c.x.awaitTurnToEnd()
+		c.x.cut(c.why)
+	}
 }
 
 func (g *Gateway) isFresh(now time.Duration) bool { return now < time.Duration(g.freshUntil.Load()) }
@@ -105,7 +126,10 @@ func (g *Gateway) runUpkeep() {
 				usage = append(usage, instanceTraffic{inst, traffic})
 			}
 		}
-		g.cutStalled(current.stalled)
+		g.cutStalled(current)
+		if len(current.cuts) > 0 {
+			go cutInTurns(current.cuts)
+		}
 		g.startReport(usage)
 		g.sleep(min(checkInterval, max(minCheckInterval, time.Duration(current.exchanges)*pausePerExchange)))
 		select {
