@@ -169,8 +169,8 @@ func (g *Gateway) mayBeAwaited(ctx context.Context, x *exchange, found fsm.Insta
 
 // dial opens a connection to an instance. If the answer is CONNECTED, x has the connection.
 func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) (answer *limpetv1.PortAnswer) {
-	inst, via := g.beginDial(id)
-	defer func() { g.endDial(inst, x.ctx.Err() != nil || isStillStarting(answer)) }()
+	inst, via, began := g.beginDial(id)
+	defer func() { g.endDial(inst, began, x.ctx.Err() != nil || isStillStarting(answer)) }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(inst.life, cancel)() //nolint:contextcheck // the dial also ends with its instance, because a frozen worker doesn't answer

@@ -61,11 +61,10 @@ type instance struct {
 	isActive atomic.Bool
 
 	exchanges map[*exchange]struct{}
-	idle      []*serverConn // the longest idle first
-	dials     int
-	dialsFrom time.Duration // since when dials has not been 0
-	via       string        // the node that has relayed the latest connection, or ""
-	grace     time.Duration // the longest among the ports in use
+	idle      []*serverConn   // the longest idle first
+	dials     []time.Duration // when each open dial has begun, the oldest first
+	via       string          // the node that has relayed the latest connection, or ""
+	grace     time.Duration   // the longest among the ports in use
 	// expectedUntil is the time until which a caller that has waited in vain for this instance may return.
 	expectedUntil time.Duration
 
@@ -113,37 +112,36 @@ func (g *Gateway) useInstance(id instanceID) *instance {
 	return inst
 }
 
-// waitForServer returns how long requests have waited for a connection to an instance. A caller that may return counts as a long wait.
+// waitForServer returns how long the oldest dial has waited for a connection to an instance. A caller that may return counts as a long wait.
 // The caller must hold mu.
 func (g *Gateway) waitForServer(inst *instance, now time.Duration) time.Duration {
 	switch {
 	case now < inst.expectedUntil && g.stopping.Err() == nil:
 		return MaxWait
-	case inst.dials > 0:
-		return now - inst.dialsFrom
+	case len(inst.dials) > 0:
+		return now - inst.dials[0]
 	}
 	return 0
 }
 
-// beginDial returns the instance with an ID, and the node to ask first. The caller must call endDial.
-func (g *Gateway) beginDial(id instanceID) (inst *instance, via string) {
+// beginDial returns the instance with an ID, and the node to ask first. The caller must call endDial with began.
+func (g *Gateway) beginDial(id instanceID) (inst *instance, via string, began time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	inst = g.useInstance(id)
-	if inst.dials++; inst.dials == 1 {
-		inst.dialsFrom = g.now()
-	}
-	return inst, inst.via
+	inst, began = g.useInstance(id), g.now()
+	inst.dials = append(inst.dials, began)
+	return inst, inst.via, began
 }
 
 // endDial ends a dial. isUnfinished is true if the dial has ended before the server's start, so that its caller may return.
-func (g *Gateway) endDial(inst *instance, isUnfinished bool) {
+func (g *Gateway) endDial(inst *instance, began time.Duration, isUnfinished bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now := g.now(); isUnfinished && now-inst.dialsFrom >= slowDialTime {
+	if now := g.now(); isUnfinished && now-began >= slowDialTime {
 		inst.expectedUntil = now + returnPatience
 	}
-	inst.dials--
+	i, _ := slices.BinarySearch(inst.dials, began)
+	inst.dials = slices.Delete(inst.dials, i, i+1)
 }
 
 // reuseConn assigns an idle connection of an instance to x. It returns false if there is none.

@@ -104,3 +104,25 @@ func TestCallerOfAStartingServerIsToldToReturn(t *testing.T) {
 		f.get("/").wantOK("w a")
 	})
 }
+
+// Each request for a server without keep-alive needs a dial, so a busy key always has one.
+func TestOverlappingQuickDialsProtectNoRoom(t *testing.T) {
+	inCluster(t, func(f *fixture) {
+		w := f.startWorker("w", "max=1")
+		w.setServer(func(c *serverSide) { c.answer("ok", "Connection: close") })
+		w.change(func() {
+			w.answer = func(ctx context.Context) *limpetv1.PortAnswer {
+				sleep(ctx, 300*time.Millisecond)
+				return nil
+			}
+		})
+		f.get("/").wantOK("ok")
+		f.send("GET", "/api/v1/port/shop/b/web/")
+		for began := time.Now(); w.loads.Load() < 2; time.Sleep(200 * time.Millisecond) {
+			if time.Since(began) > 20*time.Second {
+				f.t.Fatal("the busy key has kept its room, as if its server were starting")
+			}
+			f.get("/")
+		}
+	})
+}

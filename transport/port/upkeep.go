@@ -163,7 +163,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 		}
 	}
 	for _, inst := range g.instances {
-		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && inst.dials == 0 && !inst.isActive.Load() && g.waitForServer(inst, now) == 0
+		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && len(inst.dials) == 0 && !inst.isActive.Load() && g.waitForServer(inst, now) == 0
 		if isUnused && inst.reported == limpetv1.KeyTraffic_STATE_NONE && !u.isInReport {
 			g.forget(inst)
 		}
