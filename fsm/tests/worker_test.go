@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -150,7 +151,13 @@ func TestWorkerSurvivesRestore(t *testing.T) {
 	p.playLines("register seven 1 w identity=j incarnation=1", "worker seven 1 w identity=j incarnation=2", "drain-keys seven KEEP")
 	p.playLines("workflow k NONE a", "worker eight 1 k keys.c=free=gone", "trigger keyed k sticky=c/1 release", "drain eight", "complete keyed.a")
 	p.playLines("workflow m NONE a", "worker nine 1 m class.m=2,no-evict,keeps disk-id=a", "trigger kept m sticky=m/1", "drain nine 1m")
-	requireAllFieldsSet(t, *p.worker("nine"), *p.worker("eight"), *p.worker("one"), *p.worker("two"), *p.worker("three"), *p.worker("seven"))
+	p.playLines("disk-space nine BYTES")
+	failing := &scenarioPlayer{testCluster: newTestCluster(t)}
+	failing.advance(1e9)
+	failing.playLines(strings.FieldsFunc(goodAndBad+onlyOn("good", forEachKey(failsAlone, "a", "b", "c")), func(r rune) bool { return r == '\n' })...)
+	requireAllFieldsSet(t, *failing.worker("bad").LoadFailuresOf("c"))
+	verifyReplay(t, failing.testCluster)
+	requireAllFieldsSet(t, *failing.worker("bad"), *p.worker("nine"), *p.worker("eight"), *p.worker("one"), *p.worker("two"), *p.worker("three"), *p.worker("seven"))
 	worded := &scenarioPlayer{testCluster: newTestClusterAt(t, state.FirstLevel)} // a cluster at the first level, because only there a lease contains a sentence
 	worded.advance(1e9)
 	worded.playLines("worker one 1 w")

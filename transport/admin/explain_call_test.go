@@ -134,6 +134,7 @@ func TestKeyWhoseCallsTimeOutIsAProblemUntilACallReturns(t *testing.T) {
 			w.Next(t) // the cancellation
 			want(count)
 		}
+		c.cluster.Advance(time.Minute) // the key may still be loading, so it waits this long for a repeated call
 		c.cluster.Advance(2 * time.Minute)
 		if status, err := c.admin.GetClusterStatus(c.ctx, &limpetv1.GetClusterStatusRequest{WithProblems: true}); err != nil || len(status.GetProblems()) > 0 {
 			t.Errorf("without calls, got the problems %v and the error %v", status.GetProblems(), err)
