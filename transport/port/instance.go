@@ -144,7 +144,7 @@ func (g *Gateway) endDial(inst *instance, began time.Duration, isUnfinished bool
 	inst.dials = slices.Delete(inst.dials, i, i+1)
 }
 
-// reuseConn assigns an idle connection of an instance to x. It returns false if there is none.
+// reuseConn assigns an idle connection of an instance to x. It returns false if the port has no idle connection.
 func (g *Gateway) reuseConn(x *exchange, id instanceID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -1,9 +1,9 @@
 package tunnel
 
 // yamux gives each stream a window of its own, so the acceptor would hold a full window for each connection whose server has stopped
-// reading. The acceptor can't defend itself: to stop reading the tunnel would stall all keys, and to cut connections would fail
-// uploads that only wait for their turn at a busy server. So the opener limits the bytes that it has sent, and that the acceptor
-// hasn't passed on yet. These are a stream's backlog.
+// reading. The acceptor can't limit this memory. If it stopped reading the tunnel, all keys would stall. If it cut connections,
+// uploads would fail that only wait for a busy server. So the opener limits each stream's backlog: the bytes that it has sent, and
+// that the acceptor hasn't passed on yet.
 //
 // Each stream can have ownBacklog, and borrows the rest from its key and from the session. A stream that can borrow nothing still
 // advances by its own part in each round trip. Otherwise, a server would wait for ever if it reads one upload while others have borrowed all.
@@ -84,7 +84,7 @@ func (s *Session) endBacklog(b *backlog) {
 	s.resizeBacklog(b, 0)
 }
 
-// confirm tells the opener that n more bytes of the stream with an ID have been passed on.
+// confirm reports to the opener that n more bytes of the stream id have been passed on.
 func (s *Session) confirm(id uint32, n int) {
 	header := [headerBytes]byte{1: typeWindowUpdate}
 	binary.BigEndian.PutUint32(header[4:], id+1)
