@@ -8,7 +8,7 @@
 //  2. A request names its instance with the fence. The instance admits a connection only after the dial, under the lock with
 //     which it closes (forward.go). In the other order, a slow dial could reach the next owner of the number.
 //  3. A process starts only after its predecessor is gone, and only if nothing else listens at the number (process.go).
-//  4. On Linux, a port with a process admits a connection only if the listener belongs to that process (listener.go).
+//  4. On Linux, a port with a process admits a connection only if the listener serves that process (listener.go).
 //
 // Package supervisor ends the processes if the worker dies.
 package workerport

@@ -2,7 +2,7 @@ package workerport
 
 // This file makes sure that a connection has reached the port's own process. A reservation only keeps Limpet from giving a
 // number to another instance. Any server can still take the number while the port's process starts or reloads, as Vite does if
-// its own number is busy.
+// its own number is busy. A listener that a daemon has opened for the process, as with `docker run -p`, counts as the process's.
 //
 // A connection counts only if all sockets that listen after the dial were known to be the process's before the dial. They have
 // then held the number all the time. A check on one side alone would miss a server that comes or goes during the dial.
@@ -15,6 +15,8 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,15 +24,19 @@ import (
 	"github.com/limpet-dev/limpet/internal/worker/workerport/supervisor"
 )
 
-var errForeignListener = errors.New("the port's process hasn't started this server, so it gets no requests; it can be another key's. " +
-	"If a daemon such as Docker runs your server, launch it from your own code instead of the port's start")
+// refusalAge is the time for which a refusal of the same listeners is repeated without a new search. It is below listenPatience.
+const refusalAge = 500 * time.Millisecond
 
-// ownListeners remembers which listeners belong to a process, because a search of its descendants takes milliseconds.
+var errForeignListener = errors.New("the port's process hasn't started this server, so it gets no requests; it can be another key's. " +
+	"If a daemon runs your server, pass the number in its arguments or in PORT, or launch it without the port's start")
+
+// ownListeners remembers which listeners belong to a process, because a search of /proc takes milliseconds.
 type ownListeners struct {
 	known atomic.Pointer[[]supervisor.Socket]
 
-	// mu admits one search at a time. After a refusal, none begins for maxDialPause, however many requests wait.
+	// mu admits one search at a time, however many requests wait.
 	mu        sync.Mutex
+	refused   []supervisor.Socket
 	refusal   error
 	refusedAt time.Time
 }
@@ -79,20 +85,36 @@ func (proc *process) learnListeners(running *supervisor.Process, listeners []sup
 	if containsAll(own.known.Load(), listeners) {
 		return nil
 	}
-	if time.Since(own.refusedAt) < maxDialPause {
+	if slices.Equal(own.refused, listeners) && time.Since(own.refusedAt) < refusalAge {
 		return own.refusal
 	}
-	foreign, err := running.ForeignSockets(listeners)
+	foreign, err := running.ForeignSockets(proc.port.number, listeners)
 	if err != nil {
 		return err
 	}
 	for _, socket := range foreign {
-		// Docker's daemon listens as root for its containers. No key of another user's worker can become root by accident.
-		if socket.User != 0 || os.Geteuid() == 0 {
-			own.refusal, own.refusedAt = fmt.Errorf("another server, of the user %d, listens at %s: %w", socket.User, address, errForeignListener), time.Now()
+		// Only root can see the sockets of Docker's daemon. No key of another user's worker can become root by accident.
+		if socket.User != 0 || hasWorkerOfRoot() {
+			own.refused, own.refusedAt = listeners, time.Now()
+			own.refusal = fmt.Errorf("another server, of the user %d, listens at %s: %w", socket.User, address, errForeignListener)
 			return own.refusal
 		}
 	}
 	own.known.Store(&listeners)
 	return nil
+}
+
+// hasWorkerOfRoot reports whether a worker that runs as root may have reserved a number on this machine.
+func hasWorkerOfRoot() bool {
+	table, err := os.ReadFile("/proc/net/udp")
+	for line := range strings.Lines(string(table)) {
+		const addressField, userField = 1, 7
+		if fields := strings.Fields(line); len(fields) > userField && fields[userField] == "0" {
+			_, hex, _ := strings.Cut(fields[addressField], ":")
+			if number, _ := strconv.ParseInt(hex, 16, 32); number >= firstNumber && number < firstNumber+numberCount {
+				return true
+			}
+		}
+	}
+	return err != nil || os.Geteuid() == 0
 }

@@ -6,10 +6,16 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strconv"
+	"strings"
+	"syscall"
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // takeNumber plays another key's server, which listens at the number of the port web.
@@ -24,6 +30,17 @@ func (f *fixture) takeNumber(network, host string, reusesPort bool) net.Listener
 		}
 	}()
 	return listener
+}
+
+// giveNumberBack closes a listener, and waits until it is gone. The child of another test has a copy between its fork and its exec.
+func (f *fixture) giveNumberBack(listener net.Listener) {
+	f.t.Helper()
+	before, err := findListeners(f.Number("web"))
+	must(f.t, errors.Join(err, listener.Close()))
+	testkit.WaitFor(f.t, "the end of the listener", func() bool {
+		after, err := findListeners(f.Number("web"))
+		return err == nil && len(after) < len(before)
+	})
 }
 
 func (f *fixture) wantForeignListener() {
@@ -42,7 +59,7 @@ func TestAnotherServerTakesTheNumberDuringAStart(t *testing.T) {
 		t.Fatalf("got error %v, want %v", err, errForeignListener)
 	}
 	f.wantForeignListener()
-	must(t, other.Close())
+	f.giveNumberBack(other)
 	f.touch("open")
 	f.greet()
 }
@@ -56,7 +73,7 @@ func TestAnotherServerTakesTheNumberDuringAReload(t *testing.T) {
 		f.reload()
 		listener := f.takeNumber(other[0], other[1], false)
 		f.wantForeignListener()
-		must(t, listener.Close())
+		f.giveNumberBack(listener)
 		f.host.timing.listenPatience = f.host.timing.restartPatience
 		f.touch("open")
 		if hello, _ := f.greet(); hello.PID != first.PID {
@@ -74,7 +91,7 @@ func TestAnotherServerSharesTheNumber(t *testing.T) {
 	for range 20 { // the kernel would give about half of them to each server
 		f.wantForeignListener()
 	}
-	must(t, other.Close())
+	f.giveNumberBack(other)
 	f.greet()
 }
 
@@ -91,6 +108,112 @@ func TestOwnListenersAreAccepted(t *testing.T) {
 	f.takeNumber("tcp4", "127.0.0.2", false) // these two can't get a connection to 127.0.0.1
 	f.takeNumber("tcp6", "::", false)
 	f.greet()
+}
+
+// runOutside runs a line of shell under no supervisor, as a daemon does. $0 is the test's program, and $N is the number.
+func (f *fixture) runOutside(number int, script string) {
+	f.t.Helper()
+	must(f.t, os.WriteFile(filepath.Join(f.dir, "number"), fmt.Append(nil, number), 0o600))
+	cmd := exec.Command("sh", "-c", strings.ReplaceAll(script, "$N", strconv.Itoa(number)), testProgram())
+	cmd.Dir, cmd.SysProcAttr = f.dir, &syscall.SysProcAttr{Setsid: true}
+	must(f.t, cmd.Start())
+	f.t.Cleanup(func() {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+		_ = cmd.Wait()
+	})
+	awaitListener(f.t, number)
+}
+
+func awaitListener(t *testing.T, number int) {
+	t.Helper()
+	testkit.WaitFor(t, "a listener", func() bool {
+		listeners, err := findListeners(number)
+		return err == nil && len(listeners) > 0
+	})
+}
+
+// beginClient starts a process that never listens itself, as `docker run` does.
+func (f *fixture) beginClient() (wait func() error) {
+	f.host.timing.listenPatience = 0
+	wait = f.BeginStart(f.t.Context(), "web", f.server("gate"))
+	f.awaitGate()
+	return wait
+}
+
+func TestListenerOfADaemonIsAccepted(t *testing.T) {
+	t.Parallel()
+	for name, script := range map[string]string{
+		"a proxy":                  `exec "$0" server number=$N`,
+		"a container with PORT":    `PORT=$N exec "$0" server`,
+		"the child of a wrapper":   `"$0" server stray; : --port=$N`,
+		"Docker without its proxy": `ln -s "$0" dockerd; exec ./dockerd server stray`,
+		"rootless Docker":          `ln -s "$0" rootlesskit; exec ./rootlesskit server stray`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			wait := f.beginClient()
+			f.runOutside(f.Number("web"), script)
+			must(t, wait())
+			f.greet()
+		})
+	}
+}
+
+func TestServersOfOtherKeysAreNoDaemons(t *testing.T) {
+	t.Parallel()
+	for name, script := range map[string]string{
+		"without start":            `PORT=1$N exec "$0" server stray a$N`,
+		"daemonised without start": `("$0" server stray &); exit`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			wait := f.beginClient()
+			f.runOutside(f.Number("web"), script)
+			wantError(t, wait(), "another server")
+		})
+	}
+	for name, script := range map[string]string{
+		"of another worker":            `exec "$0" server number=$1`,
+		"daemonised by another worker": `(PORT=$1 setsid "$0" server &); sleep 100`,
+	} {
+		t.Run(name, func(t *testing.T) { // these even know the number, as the second server of the same instance can
+			f := newFixture(t)
+			wait := f.beginClient()
+			args := []string{"sh", "-c", script, testProgram(), strconv.Itoa(f.Number("web"))}
+			must(t, newFixture(t).Start(t.Context(), "web", Command{Args: args, NoWait: true}))
+			wantError(t, wait(), "another server")
+		})
+	}
+}
+
+func TestWorkerWithoutRootBesideAWorkerOfRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can run the two workers as different users")
+	}
+	t.Parallel()
+	for name, script := range map[string]string{"a daemon": `exec "$0" server number=$N`, "a key": `exec "$0" server stray`} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f, dir := newFixture(t), t.TempDir()
+			must(t, errors.Join(os.Chmod(dir, 0o777), os.Chmod(filepath.Dir(dir), 0o755)))
+			var output strings.Builder
+			host := exec.CommandContext(t.Context(), "/proc/self/exe", "host", "sh", "-c", "echo $PORT >new; mv new port; exec sleep 100")
+			host.Dir, host.Stderr, host.SysProcAttr = dir, &output, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+			must(t, host.Start())
+			var number int
+			testkit.WaitFor(t, "the number", func() bool {
+				text, _ := os.ReadFile(filepath.Join(dir, "port"))
+				_, err := fmt.Sscan(string(text), &number)
+				return err == nil
+			})
+			f.runOutside(number, script)
+			if err := host.Wait(); name == "a key" {
+				wantText(t, output.String(), "another server, of the user 0")
+			} else if err != nil {
+				t.Errorf("%v: %s", err, &output)
+			}
+		})
+	}
 }
 
 // BenchmarkConnect measures a connection to a port's process, with and without the check of the listener.

@@ -64,6 +64,8 @@ type greeting struct {
 //	zombie     leave a child uncollected, whose descriptors are hidden too
 //	reuse      set SO_REUSEPORT
 //	at=HOST    listen at this address, instead of 127.0.0.1
+//	number=N   listen at this number, instead of PORT
+//	stray      listen at the number in the file "number", as a server does that has skipped a busy one
 //	reloading  like nodemon, stay without a listener after the byte "!", until the file "open" exists
 func runServer(options []string) {
 	hello := greeting{PID: os.Getpid(), Supervisor: os.Getppid(), Args: os.Args[1:], Env: os.Environ()}
@@ -123,14 +125,22 @@ func runServer(options []string) {
 			time.Sleep(time.Millisecond)
 		}
 	}
-	host := "127.0.0.1"
+	host, number := "127.0.0.1", os.Getenv("PORT")
+	if slices.Contains(options, "stray") {
+		text, err := os.ReadFile("number")
+		check(err)
+		number = string(text)
+	}
 	for _, option := range options {
 		if other, ok := strings.CutPrefix(option, "at="); ok {
 			host = other
 		}
+		if other, ok := strings.CutPrefix(option, "number="); ok {
+			number = other
+		}
 	}
 	for {
-		listener, err := listenAt("tcp", net.JoinHostPort(host, os.Getenv("PORT")), slices.Contains(options, "reuse"))
+		listener, err := listenAt("tcp", net.JoinHostPort(host, number), slices.Contains(options, "reuse"))
 		check(err)
 		serve(listener, hello, func() {
 			if !slices.Contains(options, "reloading") {

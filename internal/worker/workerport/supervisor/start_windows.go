@@ -14,7 +14,7 @@ func Start(Command) (*Process, error) {
 func (*Process) Output(context.Context) string { return "" }
 
 // ForeignSockets is supported only on Linux.
-func (*Process) ForeignSockets([]Socket) ([]Socket, error) { return nil, errors.ErrUnsupported }
+func (*Process) ForeignSockets(int, []Socket) ([]Socket, error) { return nil, errors.ErrUnsupported }
 
 // Stop does nothing, because no process can be started.
 func (*Process) Stop() {}

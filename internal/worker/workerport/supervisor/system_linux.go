@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -9,10 +8,15 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"unicode"
 )
 
-// setChildSubreaper is PR_SET_CHILD_SUBREAPER.
-const setChildSubreaper = 36
+const (
+	// setChildSubreaper is PR_SET_CHILD_SUBREAPER.
+	setChildSubreaper = 36
+	// supervisorName is the name of a supervisor's process, by which the workers of a machine recognize each other's servers.
+	supervisorName = "port-supervisor"
+)
 
 // ownProgram returns a path that leads to the running build, even after an upgrade has replaced or deleted its file.
 func ownProgram() (string, error) { return "/proc/self/exe", nil }
@@ -21,89 +25,135 @@ func ownProgram() (string, error) { return "/proc/self/exe", nil }
 // attributes of the main process. The signal for a parent's death is tied to a thread, and initialization has the main thread.
 func becomeSupervisor() *syscall.SysProcAttr {
 	_, _, _ = syscall.RawSyscall(syscall.SYS_PRCTL, setChildSubreaper, 1, 0) // if a sandbox refuses it, the group still ends
-	_ = os.WriteFile("/proc/self/comm", []byte("port-supervisor"), 0)        // ps would show "exe"
+	_ = os.WriteFile("/proc/self/comm", []byte(supervisorName), 0)           // ps would show "exe"
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
 // descendantsOutside returns the descendants of this process that aren't in the given process group.
 func descendantsOutside(group int) (pids []int) {
-	all, _ := descendants(os.Getpid()) // without them, the group still ends
-	for _, d := range all {
-		if d.group != group {
-			pids = append(pids, d.pid)
+	all, _ := listProcesses() // without them, the group still ends
+	for pid, entry := range all {
+		if entry.group != group && slices.Contains(all.lineage(entry.parent), os.Getpid()) {
+			pids = append(pids, pid)
 		}
 	}
 	return pids
 }
 
-type descendant struct{ pid, group int }
+type processEntry struct {
+	name          string
+	parent, group int
+}
 
-func descendants(ancestor int) (found []descendant, _ error) {
+// processTable has the visible processes of the machine, by their IDs.
+type processTable map[int]processEntry
+
+func listProcesses() (processTable, error) {
 	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
 		return nil, fmt.Errorf("%w: /proc is missing, or belongs to another namespace", errors.ErrUnsupported)
 	}
-	children := map[int][]descendant{}
+	all := processTable{}
 	entries, err := os.ReadDir("/proc")
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
 			continue
 		}
-		stat, _ := os.ReadFile("/proc/" + entry.Name() + "/stat") // empty if the process has disappeared
 		// After the name in parentheses follow the state, the parent and the group.
-		if fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(fields) > 2 {
-			parent, _ := strconv.Atoi(string(fields[1]))
-			group, _ := strconv.Atoi(string(fields[2]))
-			children[parent] = append(children[parent], descendant{pid, group})
+		stat := readProc(pid, "stat")
+		nameEnd := strings.LastIndexByte(stat, ')')
+		if fields := strings.Fields(stat[nameEnd+1:]); nameEnd > 0 && len(fields) > 2 {
+			_, name, _ := strings.Cut(stat[:nameEnd], "(")
+			parent, _ := strconv.Atoi(fields[1])
+			group, _ := strconv.Atoi(fields[2])
+			all[pid] = processEntry{name, parent, group}
 		}
 	}
-	for queue := []int{ancestor}; len(queue) > 0; queue = queue[1:] {
-		for _, child := range children[queue[0]] {
-			queue, found = append(queue, child.pid), append(found, child)
-		}
-		delete(children, queue[0])
-	}
-	return found, err
+	return all, err
 }
 
-// ForeignSockets returns the sockets that no process of the command has open. The kernel hides the descriptors of a process that
-// runs as another user or with more capabilities, so all sockets of such a process's user count as the command's.
-func (p *Process) ForeignSockets(sockets []Socket) ([]Socket, error) {
-	family, err := descendants(p.supervisor.Pid)
-	foreign := slices.Clone(sockets)
-	for _, d := range family {
-		dir := "/proc/" + strconv.Itoa(d.pid)
-		files, err := openFiles(dir)
-		isHidden := errors.Is(err, os.ErrPermission)
-		foreign = slices.DeleteFunc(foreign, func(s Socket) bool {
-			return files[fmt.Sprintf("socket:[%d]", s.Inode)] || isHidden && runsAs(dir, s.User)
-		})
-		if len(foreign) == 0 {
-			break
+// readProc returns a file about a process. It is empty if the process has disappeared, or the kernel hides the file.
+func readProc(pid int, name string) string {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, name))
+	return string(text)
+}
+
+// lineage returns a process and its ancestors. IDs that were reused during the listing can form a circle.
+func (all processTable) lineage(pid int) (pids []int) {
+	for ; pid != 0 && !slices.Contains(pids, pid); pid = all[pid].parent {
+		pids = append(pids, pid)
+	}
+	return pids
+}
+
+// ForeignSockets returns the listeners at a number that don't serve the command. A listener serves it if a process of the
+// command has it open, or a process that a daemon runs for this number; see [processTable.listensOnOrder].
+//
+// The kernel hides the descriptors of a process that runs as another user or with more capabilities. Such a process counts as having
+// all sockets of its user.
+func (p *Process) ForeignSockets(number int, listeners []Socket) ([]Socket, error) {
+	all, err := listProcesses()
+	foreign := slices.Clone(listeners)
+	for pid := range all {
+		if len(foreign) > 0 && slices.Contains(all.lineage(pid), p.supervisor.Pid) {
+			files, isHidden := openFiles(pid)
+			foreign = slices.DeleteFunc(foreign, func(s Socket) bool { return files[s.link()] || isHidden && runsAs(pid, s.User) })
 		}
+	}
+	isSupervisor := func(pid int) bool { return all[pid].name == supervisorName }
+	for pid := range all {
+		foreign = slices.DeleteFunc(foreign, func(s Socket) bool {
+			if slices.ContainsFunc(all.lineage(pid), isSupervisor) || !runsAs(pid, s.User) {
+				return false
+			}
+			files, isHidden := openFiles(pid)
+			if isHidden {
+				return all.namesNumber(pid, number)
+			}
+			return files[s.link()] && all.listensOnOrder(pid, number)
+		})
 	}
 	return foreign, err
 }
 
-// openFiles returns the targets of the descriptors of the process whose directory in /proc is dir.
-func openFiles(dir string) (map[string]bool, error) {
-	entries, err := os.ReadDir(dir + "/fd")
-	files := map[string]bool{}
+func (s Socket) link() string { return fmt.Sprintf("socket:[%d]", s.Inode) }
+
+// listensOnOrder reports whether a process was told to listen at the number. Only the port's instance has got that number, so this
+// isn't true for another key's server, which takes the number because its own seems busy. Docker's daemons get their orders through
+// a socket, but choose no number of a port themselves.
+func (all processTable) listensOnOrder(pid, number int) bool {
+	name := all[pid].name
+	return name == "dockerd" || name == "rootlesskit" || all.namesNumber(pid, number) ||
+		strings.Contains(readProc(pid, "environ"), fmt.Sprintf("PORT=%d\x00", number))
+}
+
+// namesNumber reports whether the number is a word in the arguments of a process or of an ancestor, as in those of docker-proxy.
+func (all processTable) namesNumber(pid, number int) bool {
+	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	return slices.ContainsFunc(all.lineage(pid), func(pid int) bool {
+		return slices.Contains(strings.FieldsFunc(readProc(pid, "cmdline"), isSeparator), strconv.Itoa(number))
+	})
+}
+
+// openFiles returns the targets of the descriptors of a process, unless the kernel hides them.
+func openFiles(pid int) (files map[string]bool, isHidden bool) {
+	dir := fmt.Sprintf("/proc/%d/fd/", pid)
+	entries, err := os.ReadDir(dir)
+	files = map[string]bool{}
 	for _, entry := range entries {
-		target, err := os.Readlink(dir + "/fd/" + entry.Name())
+		target, err := os.Readlink(dir + entry.Name())
 		if errors.Is(err, os.ErrPermission) {
-			return nil, err
+			return nil, true
 		}
 		files[target] = true
 	}
-	return files, err
+	return files, errors.Is(err, os.ErrPermission)
 }
 
-// runsAs reports whether the process in dir has the effective user ID. It is false for a process that is exiting: the kernel hides
+// runsAs reports whether a process has the effective user ID. It is false for a process that is exiting: the kernel hides
 // its descriptors too, and its number is just becoming free for other servers.
-func runsAs(dir string, user uint32) bool {
-	status, _ := os.ReadFile(dir + "/status")
-	_, ids, _ := strings.Cut(string(status), "\nUid:")
+func runsAs(pid int, user uint32) bool {
+	_, ids, _ := strings.Cut(readProc(pid, "status"), "\nUid:")
 	var actual, effective uint32
 	_, err := fmt.Sscan(ids, &actual, &effective)
 	return err == nil && effective == user && strings.Contains(ids, "\nVmSize:")

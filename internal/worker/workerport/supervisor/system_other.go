@@ -17,4 +17,4 @@ func becomeSupervisor() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpg
 func descendantsOutside(int) []int { return nil }
 
 // ForeignSockets is supported only on Linux.
-func (*Process) ForeignSockets([]Socket) ([]Socket, error) { return nil, errors.ErrUnsupported }
+func (*Process) ForeignSockets(int, []Socket) ([]Socket, error) { return nil, errors.ErrUnsupported }
