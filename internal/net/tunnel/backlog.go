@@ -15,6 +15,7 @@ package tunnel
 import (
 	"encoding/binary"
 	"fmt"
+	"time"
 )
 
 const (
@@ -24,6 +25,8 @@ const (
 	// minConfirmedBytes spares small requests a frame each. It must be less than ownBacklog, or a stream could wait for a
 	// confirmation that is never due.
 	minConfirmedBytes = ownBacklog / 2
+	// confirmationDelay is how long the confirmation of a large frame waits for the next frame.
+	confirmationDelay = 2 * time.Millisecond
 )
 
 // backlog is the opener's account of one stream. The session's mu guards it.
@@ -82,6 +85,31 @@ func (s *Session) resizeBacklog(b *backlog, bytes int) {
 func (s *Session) endBacklog(b *backlog) {
 	b.hasEnded = true
 	s.resizeBacklog(b, 0)
+}
+
+// passedOn is called when a frame of the stream with n bytes has been passed on.
+//
+// A confirmation for each frame would cost an upload a twentieth of its rate. A large frame shows that the opener could borrow, so its
+// confirmation waits for more, like a delayed acknowledgement of TCP.
+func (s *Stream) passedOn(n int) {
+	if s.backlog != nil { // only the acceptor confirms
+		return
+	}
+	switch total := s.unconfirmed.Add(int64(n)); {
+	case total < minConfirmedBytes:
+	case n < FrameDataBytes/2 || total >= maxWindow:
+		s.confirm()
+	case s.lateConfirmation == nil:
+		s.lateConfirmation = time.AfterFunc(confirmationDelay, s.confirm)
+	default:
+		s.lateConfirmation.Reset(confirmationDelay)
+	}
+}
+
+func (s *Stream) confirm() {
+	if n := s.unconfirmed.Swap(0); n > 0 {
+		s.session.confirm(s.raw.StreamID(), int(n))
+	}
 }
 
 // confirm reports to the opener that n more bytes of the stream id have been passed on.

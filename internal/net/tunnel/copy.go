@@ -38,7 +38,7 @@ func copyAll(dst io.Writer, src io.Reader) (written int64, readErr, writeErr err
 			var n int
 			n, writeErr = dst.Write(data)
 			if written += int64(n); stream != nil {
-				stream.confirm(n)
+				stream.passedOn(n)
 			}
 		}
 		if isBorrowed {

@@ -23,8 +23,9 @@ type Stream struct {
 
 	backlog *backlog // only at the opener
 	// Only at the acceptor: cancel ends the context of the handler, and unconfirmed counts the bytes since the last confirmation.
-	cancel      context.CancelCauseFunc
-	unconfirmed int
+	cancel           context.CancelCauseFunc
+	unconfirmed      atomic.Int64
+	lateConfirmation *time.Timer
 }
 
 var _ net.Conn = (*Stream)(nil)
@@ -67,17 +68,6 @@ func (s *Stream) Write(p []byte) (written int, err error) {
 		written += n
 	}
 	return written, s.netError(err)
-}
-
-// confirm is called when n bytes of the stream have been passed on.
-func (s *Stream) confirm(n int) {
-	if s.backlog != nil { // only the acceptor confirms
-		return
-	}
-	if s.unconfirmed += n; s.unconfirmed >= minConfirmedBytes {
-		s.session.confirm(s.raw.StreamID(), s.unconfirmed)
-		s.unconfirmed = 0
-	}
 }
 
 // netError converts an error of yamux to the error that users of a net.Conn expect.

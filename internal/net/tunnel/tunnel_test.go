@@ -165,6 +165,9 @@ func randomBytes(n int) []byte {
 
 func wantAll(t *testing.T, r io.Reader, want []byte) {
 	t.Helper()
+	if conn, ok := r.(net.Conn); ok { // the pings keep virtual time going, so a deadlock would be no failure
+		_ = conn.SetReadDeadline(time.Now().Add(time.Hour))
+	}
 	if got, err := io.ReadAll(r); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("read %d bytes and %v, want the %d written bytes and an orderly end", len(got), err, len(want))
 	}
@@ -297,6 +300,26 @@ func TestUploadsToAServerThatDoesNotReadShareALimit(t *testing.T) {
 		later.start(t, r, "ada", data)
 		if n := later.abort(); n < 512<<10 {
 			t.Errorf("after the stalled uploads have ended, their key could send only %d bytes ahead", n)
+		}
+	})
+}
+
+// The confirmation of a large frame is delayed, but must come without a further frame.
+func TestIdleStreamsReturnWhatTheyHaveBorrowed(t *testing.T) {
+	const streams, pause = 40, time.Second
+	message, data := randomBytes(200<<10), randomBytes(2<<20)
+	onEachRoute(t, streams*pause, func(t *testing.T, r route) {
+		for range streams {
+			caller, server := r.connect(t)
+			go func() { _, _ = io.Copy(io.Discard, server) }()
+			_, err := caller.Write(message)
+			check(t, err)
+			time.Sleep(pause)
+		}
+		var later stalledUploads
+		later.start(t, r, "ada", data)
+		if n := later.abort(); n < 512<<10 {
+			t.Errorf("beside idle streams, their key could send only %d bytes ahead", n)
 		}
 	})
 }
