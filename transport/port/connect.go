@@ -36,20 +36,22 @@ const (
 	outputDelay = 50 * time.Millisecond
 )
 
-// obstacle is the reason why a try has brought neither a connection nor an error.
-type obstacle uint8
+// obstacle is the reason why a try has brought no connection, if a later one can. A request that waits in vain gets it as its error.
+type obstacle string
 
+// A load can remove these obstacles.
 const (
-	noObstacle obstacle = iota
-	needsLoad
-	isLeaving
-	isInGrace // the key leaves after its open requests, and a load would only reach the old instance
-	lacksTunnel
-	isSlow // the worker has not answered in time
+	needsLoad obstacle = "the key has no instance that accepts requests"
+	isLeaving obstacle = "the key leaves its worker"
 )
 
+func lacksTunnel(worker state.WorkerID) obstacle {
+	return obstacle("worker " + worker + " has no working tunnel to a node; see the worker's log")
+}
+
 // connect connects x to the current instance of its key.
-func (g *Gateway) connect(x *exchange, key *keyUse) error {
+func (g *Gateway) connect(x *exchange) error {
+	key := x.key
 	if g.isFresh(g.now()) {
 		if found, ok := fsm.FindInstance(g.cfg.Backend.View(), key.id); ok && !found.IsLeaving && g.reuseConn(x, instanceID{key.id, found.Worker, found.Fence}) {
 			return nil
@@ -58,11 +60,8 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 	ctx, cancel := context.WithTimeout(x.ctx, MaxWait)
 	defer cancel()
 	defer context.AfterFunc(g.stopping, cancel)()
-	g.mu.Lock()
-	before := key.loads
-	g.mu.Unlock()
-	var why obstacle
-	var worker state.WorkerID
+	_, before := g.watchKey(key)
+	why := needsLoad
 	for hasWaited := false; ctx.Err() == nil; hasWaited = true {
 		if err := g.awaitFresh(ctx); err != nil {
 			return g.waitError(x, err)
@@ -70,8 +69,8 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 		// Both are read before the try. Otherwise, a load that ends during the try would count as futile, or wake nobody.
 		changed, loads := g.watchKey(key)
 		began := g.now()
-		at, met, err := g.tryConnect(ctx, x)
-		if met == noObstacle {
+		met, err := g.tryConnect(ctx, x)
+		if met == "" {
 			if hasWaited {
 				g.wakeWaiters(key)
 			}
@@ -83,9 +82,8 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 		if err := x.checkCaller(); err != nil { // the try may have met the key's deletion, and a load would create it again
 			return err
 		}
-		worker, why = at, met
-		switch {
-		case why == lacksTunnel || why == isSlow || why == isInGrace:
+		switch why = met; {
+		case why != needsLoad && why != isLeaving:
 		case loads.failed > before.failed:
 			return loads.lastFailure
 		case why == needsLoad && loads.completed >= before.completed+maxFutileLoads:
@@ -102,8 +100,11 @@ func (g *Gateway) connect(x *exchange, key *keyUse) error {
 			return err
 		}
 	}
+	if why != needsLoad && why != isLeaving {
+		return g.waitError(x, timeoutError(string(why)))
+	}
 	g.expectReturn(key)
-	return g.waitError(x, timeoutError(g.describeObstacle(x, key, why, worker)))
+	return g.waitError(x, timeoutError(g.describeLoad(key)+g.describeProblems(x)))
 }
 
 // waitError returns the error for a request whose wait has ended. It is err, unless the caller has left or the node stops.
@@ -117,43 +118,51 @@ func (g *Gateway) waitError(x *exchange, err error) error {
 	return err
 }
 
-// tryConnect connects x, or returns an obstacle, or a final error. It also returns the key's worker, if there is one.
-func (g *Gateway) tryConnect(ctx context.Context, x *exchange) (state.WorkerID, obstacle, error) {
+// tryConnect connects x, or returns an obstacle, or a final error.
+func (g *Gateway) tryConnect(ctx context.Context, x *exchange) (obstacle, error) {
 	found, ok := fsm.FindInstance(g.cfg.Backend.View(), x.to.Key)
 	id := instanceID{x.to.Key, found.Worker, found.Fence}
 	x.isLate = found.IsInGrace && g.mayBeAwaited(ctx, x, found)
 	switch {
 	case !ok || !found.HasPorts:
-		return found.Worker, needsLoad, nil
-	case found.IsInGrace && !x.isLate:
-		return found.Worker, isInGrace, nil
+		return needsLoad, nil
+	case found.IsInGrace && !x.isLate: // a load would only reach the old instance
+		return obstacle("the key leaves worker " + found.Worker + " after its open requests, which get their port's grace"), nil
 	case found.IsLeaving && !x.isLate:
-		return found.Worker, isLeaving, nil
+		return isLeaving, nil
 	case g.reuseConn(x, id):
-		return found.Worker, noObstacle, nil
+		return "", nil
 	}
+	began := g.now()
 	answer := g.dial(ctx, x, id)
-	switch outcome := answer.GetOutcome(); {
-	case outcome == limpetv1.PortAnswer_CONNECTED:
-		return found.Worker, noObstacle, nil
-	case outcome == limpetv1.PortAnswer_NO_INSTANCE:
-		return found.Worker, needsLoad, nil
-	case outcome == limpetv1.PortAnswer_UNKNOWN_PORT:
-		return found.Worker, noObstacle, unknownPortError(x.to.Port, answer.GetPorts())
-	case isStillStarting(answer):
-		return found.Worker, noObstacle, stillStartingError(answer.GetError())
-	case outcome != limpetv1.PortAnswer_NO_TUNNEL:
-		return found.Worker, noObstacle, serverError(answer.GetError())
-	case errors.Is(ctx.Err(), context.DeadlineExceeded) && g.findTunnel(found.Worker) != nil:
-		return found.Worker, isSlow, nil
+	outcome := answer.GetOutcome()
+	isStarting := outcome == limpetv1.PortAnswer_FAILED && firstPort(answer).GetProcess() == limpetv1.PortStatus_PROCESS_STARTING
+	if (isStarting || x.ctx.Err() != nil) && g.now()-began >= slowDialTime {
+		g.expectReturn(x.key)
 	}
-	return found.Worker, lacksTunnel, nil
+	switch {
+	case outcome == limpetv1.PortAnswer_CONNECTED:
+		return "", nil
+	case outcome == limpetv1.PortAnswer_NO_INSTANCE:
+		return needsLoad, nil
+	case outcome == limpetv1.PortAnswer_UNKNOWN_PORT:
+		return "", unknownPortError(x.to.Port, answer.GetPorts())
+	case isStarting:
+		return "", stillStartingError(answer.GetError())
+	case outcome != limpetv1.PortAnswer_NO_TUNNEL:
+		return "", serverError(answer.GetError())
+	case errors.Is(ctx.Err(), context.DeadlineExceeded) && g.findTunnel(found.Worker) != nil:
+		return obstacle("worker " + found.Worker + " has not connected the request to its server"), nil
+	}
+	return lacksTunnel(found.Worker), nil
 }
 
-// isStillStarting reports whether a worker has stopped waiting for a server whose start goes on.
-func isStillStarting(answer *limpetv1.PortAnswer) bool {
-	ports := answer.GetPorts()
-	return answer.GetOutcome() == limpetv1.PortAnswer_FAILED && len(ports) > 0 && ports[0].GetProcess() == limpetv1.PortStatus_PROCESS_STARTING
+// firstPort returns the port that an answer describes, or nil.
+func firstPort(answer *limpetv1.PortAnswer) *limpetv1.PortStatus {
+	if len(answer.GetPorts()) == 0 {
+		return nil
+	}
+	return answer.GetPorts()[0]
 }
 
 // mayBeAwaited reports whether an open request of a leaving instance may wait for x: x has a token and is no WebSocket, a request from
@@ -168,13 +177,21 @@ func (g *Gateway) mayBeAwaited(ctx context.Context, x *exchange, found fsm.Insta
 }
 
 // dial opens a connection to an instance. If the answer is CONNECTED, x has the connection.
-func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) (answer *limpetv1.PortAnswer) {
-	inst, via, began := g.beginDial(id)
-	defer func() { g.endDial(inst, began, x.ctx.Err() != nil || isStillStarting(answer)) }()
+func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) *limpetv1.PortAnswer {
+	g.mu.Lock()
+	inst, began := g.useInstance(id), g.now()
+	inst.dials = append(inst.dials, began)
+	via := inst.via
+	g.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(inst.life, cancel)() //nolint:contextcheck // the dial also ends with its instance, because a frozen worker doesn't answer
 	stream, answer, via := g.openStream(ctx, id.request(x.to.Port), via)
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	i, _ := slices.BinarySearch(inst.dials, began)
+	inst.dials = slices.Delete(inst.dials, i, i+1)
 	if stream == nil {
 		return answer
 	}
@@ -183,11 +200,8 @@ func (g *Gateway) dial(ctx context.Context, x *exchange, id instanceID) (answer 
 		stream.Abort()
 		return &limpetv1.PortAnswer{Outcome: limpetv1.PortAnswer_NO_INSTANCE}
 	}
-	conn := newServerConn(inst, stream, x.to.Port, answer)
-	g.mu.Lock()
-	defer g.mu.Unlock()
 	inst.via = via
-	g.attach(x, conn)
+	g.attach(x, newServerConn(inst, stream, x.to.Port, firstPort(answer)))
 	return answer
 }
 
@@ -244,20 +258,6 @@ func (g *Gateway) awaitFresh(ctx context.Context) error {
 	}
 }
 
-// describeObstacle returns the reason why the requests for a key have waited in vain.
-func (g *Gateway) describeObstacle(x *exchange, key *keyUse, why obstacle, worker state.WorkerID) string {
-	switch why { //nolint:exhaustive // the other obstacles wait for a load
-	case lacksTunnel:
-		return noTunnelText(worker)
-	case isInGrace:
-		return "the key leaves worker " + string(worker) + " after its open requests, which get their port's grace"
-	case isSlow:
-		return "worker " + string(worker) + " has not connected the request to its server"
-	default:
-		return g.describeLoad(key) + g.describeProblems(x)
-	}
-}
-
 // describeProblems returns a suffix for an error that names the servers which a load still waits for.
 func (g *Gateway) describeProblems(x *exchange) string {
 	var suffix strings.Builder
@@ -298,8 +298,4 @@ func (g *Gateway) describeForError(x *exchange, withOutput bool) []*limpetv1.Por
 	})
 	ports, _ := shared.([]*limpetv1.PortStatus)
 	return ports
-}
-
-func noTunnelText(worker state.WorkerID) string {
-	return "worker " + string(worker) + " has no working tunnel to a node; see the worker's log"
 }

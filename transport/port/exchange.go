@@ -1,7 +1,6 @@
 package port
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -22,8 +21,8 @@ import (
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
-// net/http writes the request and parses the answer, but neither its Transport nor its ReverseProxy fits. The Transport repeats some
-// requests on a broken connection, and needs two more goroutines for each. The ReverseProxy keeps buffers for idle streams and WebSockets.
+// net/http writes the request and parses the answer. Its ReverseProxy over a ClientConn would do the rest, but with two more goroutines
+// for each connection. It carries a tenth fewer small requests in `make measure NAME=ports`, and keeps a buffer for each idle stream.
 //
 // A request without a body runs on the handler's goroutine alone. A body gets a goroutine, because a server may answer before it has
 // read all of it. To cut an exchange, any goroutine cancels its context; interrupt then unblocks each read and write.
@@ -33,12 +32,6 @@ const (
 	maxAnswerHeaderBytes = 256 << 10
 	// cutWriteTimeout is the time for the last bytes to a caller whose connection is cut.
 	cutWriteTimeout = time.Second
-)
-
-//nolint:gochecknoglobals // pools of buffers
-var (
-	readers = sync.Pool{New: func() any { return bufio.NewReader(nil) }}
-	writers = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
 )
 
 var (
@@ -55,10 +48,11 @@ const (
 
 // exchange is one request with its answer or its WebSocket. Its methods Read and Write use the connection to the server.
 type exchange struct {
-	g  *Gateway
-	w  http.ResponseWriter
-	r  *http.Request
-	to *Request
+	g   *Gateway
+	w   http.ResponseWriter
+	r   *http.Request
+	to  *Request
+	key *keyUse
 	// ctx ends with the caller's request, or with cut.
 	ctx context.Context //nolint:containedctx // the life of the exchange
 	cut context.CancelCauseFunc
@@ -74,22 +68,16 @@ type exchange struct {
 	hasPlannedCut      bool // only the upkeep uses it
 
 	// Only the goroutine that receives the answer uses these fields.
-	reader *bufio.Reader
+	//
 	// headerBytesLeft limits reads until the headers of the answer are complete. It is negative after that.
 	headerBytesLeft int
 	upload          *upload // nil without a body
-	// isComplete is true after the whole answer, and isLast if the connection must end with this exchange.
-	isComplete, isLast bool
-	interrupted        sync.WaitGroup
+	// answer is the server's final answer, once the caller has all of it.
+	answer      *http.Response
+	interrupted sync.WaitGroup
 
 	// Only the goroutine that sends the request uses these fields, until it has ended.
 	hasSent, hasLargeBuffer bool
-}
-
-func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, to *Request) *exchange {
-	x := &exchange{g: g, w: w, r: r, to: to}
-	x.ctx, x.cut = context.WithCancelCause(r.Context())
-	return x
 }
 
 func (x *exchange) checkCaller() error {
@@ -105,8 +93,8 @@ func (x *exchange) checkCaller() error {
 // run sends the request on the connection, and copies the answer. It returns an error only if the caller has no answer yet.
 // An error that is no failure comes from the server or its connection.
 func (x *exchange) run() error {
-	x.reader = readers.Get().(*bufio.Reader) //nolint:forcetypeassert // the pool has one type
-	x.reader.Reset(x)
+	x.conn.reader.Reset(x)
+	x.conn.writer.Reset(x)
 	x.interrupted.Add(1)
 	defer x.finish(context.AfterFunc(x.ctx, x.interrupt))
 
@@ -131,7 +119,7 @@ func (x *exchange) run() error {
 		}
 		panic(http.ErrAbortHandler)
 	}
-	x.isComplete, x.isLast = true, x.isLast || answer.Close
+	x.answer = answer
 	return nil
 }
 
@@ -158,8 +146,8 @@ func (x *exchange) finish(stopInterrupt func() bool) {
 		x.g.metrics.Cuts.Inc()
 	}
 	x.cut(nil)
-	isComplete := isIntact && x.isComplete && x.upload.isSent()
-	switch isKept := x.g.detach(x, isComplete && !x.isLast && x.reader.Buffered() == 0); {
+	isComplete := isIntact && x.answer != nil && x.upload.isSent()
+	switch isKept := x.g.detach(x, isComplete && !x.answer.Close && !x.answer.Request.Close && x.conn.reader.Buffered() == 0); {
 	case isKept:
 	case isComplete || (isIntact && phase == isWebSocket):
 		_ = x.conn.stream.Close()
@@ -169,17 +157,8 @@ func (x *exchange) finish(stopInterrupt func() bool) {
 	if x.upload.stop() {
 		x.hasSent = true // another attempt would lack a part of the body
 	}
-	x.releaseReader()
 	if !isIntact && phase == awaitsAnswer { // another attempt may follow
 		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Time{})
-	}
-}
-
-func (x *exchange) releaseReader() {
-	if x.reader != nil {
-		x.reader.Reset(nil)
-		readers.Put(x.reader)
-		x.reader = nil
 	}
 }
 
@@ -231,7 +210,7 @@ func (x *exchange) roundTrip(out *http.Request) (*http.Response, error) {
 	}
 	x.headerBytesLeft = maxAnswerHeaderBytes
 	for {
-		answer, err := http.ReadResponse(x.reader, out)
+		answer, err := http.ReadResponse(x.conn.reader, out)
 		switch {
 		case err != nil && x.headerBytesLeft == 0:
 			return nil, errHeadersTooLarge
@@ -243,7 +222,7 @@ func (x *exchange) roundTrip(out *http.Request) (*http.Response, error) {
 			return nil, fmt.Errorf("its status %d is invalid", answer.StatusCode)
 		case answer.StatusCode == http.StatusSwitchingProtocols && (out.Header["Upgrade"] == nil || !strings.EqualFold(answer.Header.Get("Upgrade"), "websocket")):
 			return nil, errUnwantedUpgrade
-		case answer.StatusCode >= http.StatusOK || answer.StatusCode == http.StatusSwitchingProtocols:
+		case !isInterim(answer):
 			x.headerBytesLeft = -1
 			return answer, nil
 		case answer.StatusCode != http.StatusContinue && x.r.ProtoAtLeast(1, 1):
@@ -252,24 +231,22 @@ func (x *exchange) roundTrip(out *http.Request) (*http.Response, error) {
 	}
 }
 
+func isInterim(answer *http.Response) bool {
+	return answer.StatusCode < http.StatusOK && answer.StatusCode != http.StatusSwitchingProtocols
+}
+
 func (x *exchange) writeRequest(out *http.Request) error {
-	w := writers.Get().(*bufio.Writer) //nolint:forcetypeassert // the pool has one type
-	w.Reset(x)
-	err := out.Write(w)
-	if err == nil {
-		err = w.Flush()
+	if err := out.Write(x.conn.writer); err != nil {
+		return err
 	}
-	w.Reset(nil)
-	writers.Put(w)
-	return err
+	return x.conn.writer.Flush()
 }
 
 // sendInterimAnswer passes on an answer such as 103, and keeps the headers that w has for the final answer.
 func (x *exchange) sendInterimAnswer(answer *http.Response) {
-	if mapAnswer(answer.Header, x.r, x.to, x.conn.server) != nil {
+	if x.editAnswer(answer) != nil {
 		return
 	}
-	x.filter(answer.Header)
 	h := x.w.Header()
 	final := maps.Clone(h)
 	clear(h)
@@ -279,14 +256,7 @@ func (x *exchange) sendInterimAnswer(answer *http.Response) {
 	maps.Copy(h, final)
 }
 
-func (x *exchange) filter(h http.Header) {
-	filterAnswer(h, x.to)
-	if x.to.EditAnswer != nil {
-		x.to.EditAnswer(h)
-	}
-}
-
-// editAnswer prepares the headers of the final answer for the caller. The server's header Connection acts first, because it could
+// editAnswer prepares the headers of an answer for the caller. The server's header Connection acts first, because it could
 // otherwise remove the headers that the node adds.
 func (x *exchange) editAnswer(answer *http.Response) error {
 	h := answer.Header
@@ -297,8 +267,8 @@ func (x *exchange) editAnswer(answer *http.Response) error {
 		return err
 	}
 	filterAnswer(h, x.to)
-	filterAnswer(answer.Trailer, x.to)
-	if !x.to.IsPage {
+	filterAnswer(answer.Trailer, x.to) // their names
+	if !x.to.IsPage && !isInterim(answer) {
 		sandboxAnswer(h)
 		delete(x.w.Header(), "X-Content-Type-Options") // one is enough
 	}
@@ -333,7 +303,9 @@ func (x *exchange) sendAnswer(answer *http.Response) error {
 		return err
 	}
 	if len(answer.Trailer) > 0 {
-		x.filter(answer.Trailer)
+		if filterAnswer(answer.Trailer, x.to); x.to.EditAnswer != nil {
+			x.to.EditAnswer(answer.Trailer)
+		}
 		for name, values := range answer.Trailer {
 			h[http.TrailerPrefix+name] = values
 		}
@@ -348,12 +320,12 @@ func (x *exchange) copyBody(answer *http.Response) error {
 		return nil
 	}
 	for {
-		if x.reader.Buffered() == 0 || answer.ContentLength < 0 { // a read can also wait in the middle of a chunk
+		if x.conn.reader.Buffered() == 0 || answer.ContentLength < 0 { // a read can also wait in the middle of a chunk
 			if err := http.NewResponseController(x.w).Flush(); err != nil {
 				return err
 			}
 		}
-		if x.reader.Buffered() == 0 {
+		if x.conn.reader.Buffered() == 0 {
 			_, _ = x.Read(nil) // the next read returns the error again
 		}
 		buffer := borrowBuffer(answer.ContentLength)

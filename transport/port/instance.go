@@ -1,6 +1,7 @@
 package port
 
 import (
+	"bufio"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -65,8 +66,6 @@ type instance struct {
 	dials     []time.Duration // when each open dial has begun, the oldest first
 	via       string          // the node that has relayed the latest connection, or ""
 	grace     time.Duration   // the longest among the ports in use
-	// expectedUntil is the time until which a caller that has waited in vain for this instance may return.
-	expectedUntil time.Duration
 
 	reported   limpetv1.KeyTraffic_State // or unknownTraffic
 	reportedAt time.Duration
@@ -76,19 +75,17 @@ type instance struct {
 type serverConn struct {
 	inst      *instance
 	stream    *tunnel.Stream
+	reader    *bufio.Reader // reads and writes pass through the current exchange
+	writer    *bufio.Writer
 	port      string
 	server    serverAddress
 	grace     time.Duration
 	idleSince time.Duration
 }
 
-func newServerConn(inst *instance, stream *tunnel.Stream, port string, answer *limpetv1.PortAnswer) *serverConn {
-	var status *limpetv1.PortStatus
-	if ports := answer.GetPorts(); len(ports) > 0 {
-		status = ports[0]
-	}
+func newServerConn(inst *instance, stream *tunnel.Stream, port string, status *limpetv1.PortStatus) *serverConn {
 	return &serverConn{
-		inst: inst, stream: stream, port: port, server: newServerAddress(status),
+		inst: inst, stream: stream, reader: bufio.NewReader(nil), writer: bufio.NewWriter(nil), port: port, server: newServerAddress(status),
 		grace: time.Duration(min(max(status.GetGraceMs(), 0), limpetv1.MaxPortGrace.Milliseconds())) * time.Millisecond,
 	}
 }
@@ -116,32 +113,12 @@ func (g *Gateway) useInstance(id instanceID) *instance {
 // The caller must hold mu.
 func (g *Gateway) waitForServer(inst *instance, now time.Duration) time.Duration {
 	switch {
-	case now < inst.expectedUntil && g.stopping.Err() == nil:
+	case g.expectsCaller(inst.id.key, now):
 		return MaxWait
 	case len(inst.dials) > 0:
 		return now - inst.dials[0]
 	}
 	return 0
-}
-
-// beginDial returns the instance with an ID, and the node to ask first. The caller must call endDial with began.
-func (g *Gateway) beginDial(id instanceID) (inst *instance, via string, began time.Duration) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	inst, began = g.useInstance(id), g.now()
-	inst.dials = append(inst.dials, began)
-	return inst, inst.via, began
-}
-
-// endDial ends a dial. isUnfinished is true if the dial has ended before the server's start, so that its caller may return.
-func (g *Gateway) endDial(inst *instance, began time.Duration, isUnfinished bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if now := g.now(); isUnfinished && now-began >= slowDialTime {
-		inst.expectedUntil = now + returnPatience
-	}
-	i, _ := slices.BinarySearch(inst.dials, began)
-	inst.dials = slices.Delete(inst.dials, i, i+1)
 }
 
 // reuseConn assigns an idle connection of an instance to x. It returns false if the port has no idle connection.

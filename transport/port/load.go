@@ -21,12 +21,9 @@ import (
 // one such call for each key, and adopts an unfinished call of any node before it starts its own. It never cancels the call,
 // because other nodes may wait for it. So a key without a worker has about one queued call, however often callers return.
 //
-// A load can outlast the requests that wait for it, and end just before their callers return. Another key would then take the room,
-// and two slow keys could evict each other for ever. So the node follows the load for returnPatience after the last such request, and
-// reports the new instance as active until then.
-//
-// A server that load hasn't awaited can be just as slow. While callers wait for it, or may return, the node reports the instance
-// as starting, which protects its room like a running load.
+// A load or a server's start can outlast the requests that wait for it, and end just before their callers return. Another key would
+// then take the room, and two slow keys could evict each other for ever. So while callers wait, and for returnPatience after one has
+// waited in vain, the node reports the instance as starting. That protects its room like a running load.
 
 // The pauses after a load keep a key whose instance never appears from filling the log.
 const (
@@ -74,11 +71,17 @@ func (g *Gateway) startLoad(key *keyUse, before loadState) {
 	}()
 }
 
-// expectReturn is called when a request for a key has ended without an instance.
+// expectReturn is called when a request has ended before its key's load or its server's start.
 func (g *Gateway) expectReturn(key *keyUse) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	key.expectedUntil = g.now() + returnPatience
+}
+
+// expectsCaller reports whether a caller that has waited in vain for a key may still return. The caller must hold mu.
+func (g *Gateway) expectsCaller(id state.KeyID, now time.Duration) bool {
+	key := g.keys[id]
+	return key != nil && now < key.expectedUntil && g.stopping.Err() == nil
 }
 
 // recordLoad records the result of a load, and returns the pause before the next load.
@@ -89,8 +92,8 @@ func (g *Gateway) recordLoad(ctx context.Context, key *keyUse, err error) time.D
 	switch {
 	case err == nil:
 		key.loads.completed++
-		if found, ok := fsm.FindInstance(g.cfg.Backend.View(), key.id); ok && g.now() < key.expectedUntil {
-			g.useInstance(instanceID{key.id, found.Worker, found.Fence}).expectedUntil = key.expectedUntil
+		if found, ok := fsm.FindInstance(g.cfg.Backend.View(), key.id); ok && g.expectsCaller(key.id, g.now()) {
+			g.useInstance(instanceID{key.id, found.Worker, found.Fence}) // the upkeep reports it
 		}
 		return pauseAfterLoad
 	case ctx.Err() == nil && !errors.Is(err, errLoadNotStarted):
@@ -152,7 +155,7 @@ func (g *Gateway) describeLoad(key *keyUse) string {
 	view := clusterapi.ViewNow(g.cfg.Backend)
 	run, ok := view.Run(id)
 	if !ok || run.Status == state.Completed {
-		return "the key has no instance that accepts requests"
+		return string(needsLoad)
 	}
 	reason := "the instance is still loading"
 	switch task := view.MustTaskRun(run.Tasks[0]); {

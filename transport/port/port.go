@@ -196,8 +196,9 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, to *Request) (
 	}
 	defer g.leave(key, to.User)
 	for attempt := 1; ; attempt++ {
-		x := g.newExchange(w, r, to)
-		if err := g.connect(x, key); err != nil { //nolint:contextcheck // x has the context, and a load outlasts it
+		x := &exchange{g: g, w: w, r: r, to: to, key: key}
+		x.ctx, x.cut = context.WithCancelCause(r.Context())
+		if err := g.connect(x); err != nil { //nolint:contextcheck // x has the context, and a load outlasts it
 			x.cut(err)
 			return err
 		}
@@ -317,7 +318,7 @@ func (g *Gateway) Describe(ctx context.Context, key state.KeyID, withOutput bool
 	request.WithOutput = withOutput
 	_, answer, _ := g.openStream(ctx, request, "")
 	if answer.GetOutcome() == limpetv1.PortAnswer_NO_TUNNEL {
-		return nil, apierror.Unavailable("%s", noTunnelText(found.Worker))
+		return nil, apierror.Unavailable("%s", lacksTunnel(found.Worker))
 	}
 	return answer.GetPorts(), nil
 }

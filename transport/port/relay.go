@@ -157,12 +157,7 @@ func (g *Gateway) dialRelay(node string) (*tunnel.Session, error) {
 	if err != nil {
 		return nil, err
 	}
-	session, err := tunnel.NewOpener(conn)
-	if err != nil {
-		_ = conn.Close()
-		return nil, err
-	}
-	return session, nil
+	return tunnel.NewOpener(conn)
 }
 
 // ServeRelay connects the streams of another node to this node's tunnels, until the connection breaks or the node stops. It closes

@@ -2,7 +2,6 @@ package port
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -90,10 +89,9 @@ func (g *Gateway) greetWorker(ctx context.Context, stream limpetv1.Member_OpenTu
 }
 
 func (g *Gateway) keepTunnel(ctx context.Context, stream limpetv1.Member_OpenTunnelServer, id state.WorkerID) error {
-	conn := tunnel.NewConn(stream, func() {}) // the return of the handler ends the stream
-	session, err := tunnel.NewOpener(conn)
+	session, err := tunnel.NewOpener(tunnel.NewConn(stream, nil)) // the return of the handler ends the stream
 	if err != nil {
-		return errors.Join(err, conn.Close())
+		return err
 	}
 	defer func() { _ = session.Close() }()
 	t := &workerTunnel{session: session, process: request.Caller(ctx)}

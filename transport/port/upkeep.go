@@ -155,7 +155,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 	u, now := &g.upkeep, g.now()
 	for id, key := range g.keys {
 		switch {
-		case key.open > 0 || key.loads.isPausing || (now < key.expectedUntil && g.stopping.Err() == nil):
+		case key.open > 0 || key.loads.isPausing || g.expectsCaller(id, now):
 		case key.loads.stop != nil:
 			key.loads.stop()
 		default:
@@ -163,7 +163,7 @@ func (g *Gateway) beginRound() (instances []*instance, isNeeded bool) {
 		}
 	}
 	for _, inst := range g.instances {
-		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && len(inst.dials) == 0 && !inst.isActive.Load() && g.waitForServer(inst, now) == 0
+		isUnused := len(inst.exchanges) == 0 && len(inst.idle) == 0 && len(inst.dials) == 0 && !inst.isActive.Load() && !g.expectsCaller(inst.id.key, now)
 		if isUnused && inst.reported == limpetv1.KeyTraffic_STATE_NONE && !u.isInReport {
 			g.forget(inst)
 		}

@@ -33,10 +33,10 @@ func (x *exchange) startUpload(out *http.Request) {
 		x.w.WriteHeader(http.StatusContinue) // otherwise, the first read would write it from the other goroutine
 	}
 	u := &upload{x: x, done: make(chan struct{})}
+	x.upload, out.Body = u, io.NopCloser(u)
 	// A stranger's body ends its connection. A server that answers without reading the body could otherwise take it for the next
 	// request, with any Limpet-User, and send that answer to another user.
-	x.upload, x.isLast = u, x.to.IsPublic
-	out.Body, out.Close = io.NopCloser(u), x.isLast
+	out.Close = x.to.IsPublic
 	go func() {
 		defer close(u.done)
 		// After an error, the server's answer may still arrive: it can refuse a body without reading it.

@@ -32,9 +32,9 @@ func (x *exchange) runWebSocket(h http.Header) error {
 	// Both sides may have sent frames right behind their headers.
 	early, _ := buffered.Peek(buffered.Reader.Buffered())
 	fromCaller := io.MultiReader(bytes.NewReader(bytes.Clone(early)), caller)
-	early, _ = x.reader.Peek(x.reader.Buffered())
+	early, _ = x.conn.reader.Peek(x.conn.reader.Buffered())
 	fromServer := io.MultiReader(bytes.NewReader(bytes.Clone(early)), x)
-	x.releaseReader()
+	x.conn.reader, x.conn.writer = nil, nil // an idle WebSocket holds no buffer
 	if x.sendUpgrade(caller, h) != nil {
 		return nil // the caller has left
 	}
