@@ -197,6 +197,7 @@ type Instance struct {
 	// mu also guards the changing fields of the ports and their processes.
 	mu                          sync.Mutex
 	isReady, wasReady, isClosed bool
+	isDrained                   bool   // from a drain until the next Ready
 	onNeedsReload               func() // nil after its call
 	// changed is closed and replaced after each change that a request or a drain can wait for.
 	changed chan struct{}
@@ -257,7 +258,7 @@ func (inst *Instance) Number(name string) int {
 func (inst *Instance) Ready() {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	inst.isReady, inst.wasReady = !inst.isClosed, true
+	inst.isReady, inst.wasReady, inst.isDrained = !inst.isClosed, true, false
 	inst.announceReload()
 	inst.notify()
 }
@@ -315,6 +316,9 @@ func (inst *Instance) CallEnded() {
 // Drain refuses new connections, and waits until the open ones have ended, at most for their port's grace or until ctx ends.
 // Then it cuts the remaining ones, because a server that the instance shuts down would wait for them. If [Instance.Ready] is
 // called meanwhile, Drain returns and cuts nothing.
+//
+// A repeated drain means that the instance's save has failed, maybe for want of a server, which no request can start any more. So it
+// starts the ended processes as a request would, and waits for them.
 func (inst *Instance) Drain(ctx context.Context) { inst.BeginDrain(ctx)() }
 
 // BeginDrain is like [Instance.Drain], but returns the wait as a function.
@@ -322,9 +326,20 @@ func (inst *Instance) BeginDrain(ctx context.Context) (wait func()) {
 	began := time.Now()
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	inst.isReady = false
+	var restarted []*port
+	for _, p := range inst.ports {
+		hasEnded := p.command != nil && (p.process == nil || p.process.state == ended)
+		if hasEnded && inst.isDrained && !inst.isClosed && !inst.needsReload() && ctx.Err() == nil {
+			p.restarts++
+			restarted = append(restarted, p.launch(false).port) //nolint:contextcheck // the process outlives the drain
+		}
+	}
+	inst.isReady, inst.isDrained = false, true
 	inst.notify()
 	return func() {
+		for _, p := range restarted {
+			p.waitWhileStarting(ctx)
+		}
 		for ctx.Err() == nil {
 			var remaining time.Duration
 			inst.mu.Lock()

@@ -23,17 +23,23 @@ func (inst *Instance) Output(ctx context.Context, name string) (string, error) {
 	if p == nil {
 		return "", fmt.Errorf("read the output of the port %q: %w", name, errNoSuchPort)
 	}
-	giveUp := time.Now().Add(inst.host.timing.slowStart)
-	for ctx.Err() == nil {
-		inst.mu.Lock()
-		isStarting, changed := p.process != nil && p.process.state == starting, inst.changed
-		inst.mu.Unlock()
-		if !isStarting || time.Now().After(giveUp) {
-			return p.output(ctx), nil
+	if p.waitWhileStarting(ctx); ctx.Err() != nil {
+		return "", context.Cause(ctx)
+	}
+	return p.output(ctx), nil
+}
+
+// waitWhileStarting waits up to slowStart until the port's process listens or ends.
+func (p *port) waitWhileStarting(ctx context.Context) {
+	for giveUp := time.Now().Add(p.inst.host.timing.slowStart); ctx.Err() == nil && time.Now().Before(giveUp); {
+		p.inst.mu.Lock()
+		isStarting, changed := p.process != nil && p.process.state == starting, p.inst.changed
+		p.inst.mu.Unlock()
+		if !isStarting {
+			return
 		}
 		pause(ctx, time.Until(giveUp), changed)
 	}
-	return "", context.Cause(ctx)
 }
 
 // output is like [Instance.Output], but doesn't wait for a start.

@@ -324,6 +324,28 @@ func TestLaterStartIsAnOrdinaryOne(t *testing.T) {
 	f.greet()
 }
 
+func TestRepeatedDrainStartsAnEndedProcessForTheSave(t *testing.T) {
+	t.Parallel()
+	for _, isInLoad := range []bool{false, true} {
+		f, _ := newLoadingFixture(t, PortSpec{Name: "web"})
+		f.host.timing.slowStart = testkit.Patience
+		command := f.server()
+		command.InLoad = isInLoad
+		must(t, f.Start(t.Context(), "web", command))
+		f.Ready()
+		hello, c := f.greet()
+		must(t, errors.Join(c.Close(), syscall.Kill(hello.PID, syscall.SIGKILL)))
+		state := func() limpetv1.PortStatus_Process { return f.describe(0).GetPorts()[0].GetProcess() }
+		testkit.WaitFor(t, "the end of the server", func() bool { return state() == limpetv1.PortStatus_PROCESS_ENDED })
+		if f.Drain(t.Context()); state() != limpetv1.PortStatus_PROCESS_ENDED {
+			t.Errorf("after the first drain, the process is %v", state())
+		}
+		if f.Drain(t.Context()); (state() == limpetv1.PortStatus_PROCESS_RUNNING) == isInLoad {
+			t.Errorf("after the second drain, a process with InLoad %v is %v", isInLoad, state())
+		}
+	}
+}
+
 func TestRestoredServerThatLoadAwaitedNeedsAReload(t *testing.T) {
 	t.Parallel()
 	f, reload := newLoadingFixture(t, PortSpec{Name: "web", Started: &Command{Args: []string{"true"}, InLoad: true}})

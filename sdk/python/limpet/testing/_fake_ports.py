@@ -78,7 +78,11 @@ class FakePorts:
         self.is_ready, self._is_loading = True, False
 
     async def drain(self, seconds: float) -> None:
-        self.is_ready = False
+        is_repeated, self.is_ready = not self.is_ready, False
+        for name, port in self._ports.items():
+            if is_repeated and not self.needs_reload and not port.is_running():  # the failed `save` may need it
+                with contextlib.suppress(OSError):
+                    await self.wait_for_server(name)
 
     async def close(self) -> None:
         for port in self._ports.values():

@@ -37,6 +37,7 @@ export class FakePorts {
     };
     this.#open.add(end);
     let isLoading = true;
+    let isDrained = false;
     let hasLostServer = false;
     const findLostServer = () => {
       hasLostServer ||= !isLoading && [...ports.values()].some((port) => port.hasLostServer);
@@ -57,9 +58,14 @@ export class FakePorts {
       readOutput: (name) => portOf(name).readOutput(),
       noteCallEnd: () => {},
       admit: async () => {
-        isLoading = false;
+        isLoading = isDrained = false;
       },
-      drain: async () => {},
+      drain: async () => {
+        // A drain is repeated after a failed save, which may need a server.
+        const ended = isDrained && !findLostServer() ? [...ports.values()].filter((port) => port.hasEnded) : [];
+        isDrained = true;
+        await Promise.allSettled(ended.map((port) => port.waitForServer()));
+      },
       close: () => end(terminateMs),
     };
   }
@@ -84,8 +90,12 @@ class FakePort {
     this.number = reservation.number;
   }
 
+  get hasEnded(): boolean {
+    return this.#server?.isRunning === false;
+  }
+
   get hasLostServer(): boolean {
-    return !!this.#server?.isAwaitedByLoad && !this.#server.isRunning;
+    return this.hasEnded && !!this.#server?.isAwaitedByLoad;
   }
 
   /** launch replaces the process. Without a command, it only repeats a process that has ended, unless `load` has awaited it. */
