@@ -172,8 +172,8 @@ func readPortTags(f reflect.StructField) (port portField, err error) {
 		}
 	}
 	if address, hasAddress := f.Tag.Lookup("address"); hasAddress {
-		if port.HasPublicAddress, err = workerport.ParseAddress(address); err != nil {
-			return port, err
+		if port.HasPublicAddress = address == "public"; !port.HasPublicAddress && address != "local" {
+			return port, fmt.Errorf("the tag address is %q: must be local or public", address)
 		}
 	}
 	return port, workerport.CheckName(port.Name)

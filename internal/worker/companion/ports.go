@@ -30,7 +30,6 @@ package companion
 // the companion from reading its input, and from watching its parent.
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -181,18 +180,15 @@ func (s *portServer) apply(u update) {
 func (s *portServer) open(request portsRequest, report func(*workerport.Instance, error)) {
 	spec := workerport.Spec{Space: request.Space, Key: request.Key, Fence: request.Fence}
 	spec.OnNeedsReload = func() { s.library.send(message{Ended: &request.ID}) }
-	var invalid error
 	for _, port := range request.Ports {
-		isPublic, err := workerport.ParseAddress(cmp.Or(port.Address, "local"))
-		invalid = cmp.Or(invalid, err)
-		wanted := workerport.PortSpec{Name: port.Name, Grace: time.Duration(port.GraceMs) * time.Millisecond, HasPublicAddress: isPublic, Number: port.Number}
+		wanted := workerport.PortSpec{Name: port.Name, Grace: time.Duration(port.GraceMs) * time.Millisecond, HasPublicAddress: port.Address == "public", Number: port.Number}
 		if port.Start != nil {
 			wanted.Started = new(port.Start.command())
 		}
 		spec.Ports = append(spec.Ports, wanted)
 	}
-	var awaitLock func() (*os.File, error)
-	if request.Folder != 0 && invalid == nil {
+	awaitLock := func() (*os.File, error) { return nil, nil }
+	if request.Folder != 0 {
 		awaitLock = s.folders.lockOf(request.Folder)
 	}
 	opened := make(chan struct{})
@@ -201,11 +197,8 @@ func (s *portServer) open(request portsRequest, report func(*workerport.Instance
 	s.instances[request.ID] = inst
 	s.mu.Unlock()
 	go func() {
-		err := invalid
-		if awaitLock != nil {
-			spec.Lock, err = awaitLock()
-		}
-		if err == nil {
+		var err error
+		if spec.Lock, err = awaitLock(); err == nil {
 			inst.ports, err = s.host.Open(spec)
 		}
 		if err != nil {

@@ -242,7 +242,7 @@ func TestLinesOfServers(t *testing.T) {
 	node := startPortNode(t)
 	l := node.startCompanion(t, withPorts)
 	session := <-node.tunnels
-	l.send(t, `{"open_ports": {"id": 9, "ports": [{"name": "web", "address": "remote"}]}}`)
+	l.send(t, `{"open_ports": {"id": 9, "ports": [{"name": "my-web"}]}}`)
 	wantAnswer(t, l.nextAnswer(), `{"id":9,"error":"E"}`)
 	l.send(t, `{"port_output": {"id": 10, "instance": 9, "port": "web"}}`)
 	wantAnswer(t, l.nextAnswer(), `{"id":10,"error":"E"}`)

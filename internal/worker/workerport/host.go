@@ -119,14 +119,6 @@ func CheckName(name string) error {
 	return nil
 }
 
-// ParseAddress returns the value of [PortSpec.HasPublicAddress] for a port's option address.
-func ParseAddress(address string) (isPublic bool, _ error) {
-	if address != "local" && address != "public" {
-		return false, fmt.Errorf("the port's address is %q: must be local or public", address)
-	}
-	return address == "public", nil
-}
-
 // Open reserves the numbers of an instance's ports. Requests reach the instance after [Instance.Ready], and no longer reach an
 // earlier instance with the same key and fence. The caller must call [Instance.Close].
 func (h *Host) Open(spec Spec) (_ *Instance, err error) {
