@@ -218,6 +218,10 @@ func (w *world) disturbClass(host string) {
 			TenantId: tenant, Workflow: classFreeFlow, Paused: w.chance(0.7), QueueTtl: new(int64(time.Second)), Actor: "sim",
 		}}})
 	case n < 11:
+		// Only a worker's label makes it a free workflow, and SDKs can register that label only after the class.
+		if view.UsageOf(tenant).Workers == 0 {
+			return
+		}
 		if run := w.startCall(w.ctx, host, &limpetv1.RunSpec{Workflow: classFreeFlow}, classInput{}); run != "" {
 			w.fail("a client has started the run %s of the free workflow", run)
 		}
