@@ -9,7 +9,7 @@ import (
 
 // Only idle keys are evicted, so keys that always have calls could fill max_keys for ever. Therefore, a call that has waited long
 // for room displaces a busy key. That key leaves as at its age: its running call ends, and its other calls wait for room.
-// scheduler/make_room.go chooses the key.
+// scheduler/plan_room.go chooses the key.
 //
 // Three rules keep the keys from displacing each other after every call:
 //

@@ -154,7 +154,7 @@ func usesReservation(s state.View, n *state.KeyNeed) bool {
 
 // awaitingWorkers returns the workers on which a key with an amount awaits a call of the waiting key n. A reservation there may need the
 // room of that caller, so n must be able to pass it. That is likely if the caller is closing or has its first call. Any other caller
-// matters only if a victim waits for it in turn. Then n passes after RoomPatience, because a stream of calls could starve the reservation.
+// matters only if an evicted key waits for it in turn. Then n passes after RoomPatience, because a stream of calls could starve the reservation.
 func awaitingWorkers(s state.View, n *state.KeyNeed) (out []state.WorkerID) {
 	isOverdue := s.Now().Sub(n.Since) >= RoomPatience
 	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady} {

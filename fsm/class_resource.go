@@ -10,7 +10,7 @@ import (
 
 // A class can declare a resource, of which each key needs an amount. The amount is a second measure of room, beside the places of
 // max_keys ([state.Room]). This file gives amounts to keys and makes room for them. class_need.go keeps the record of a waiting key,
-// class_resource_reason.go says why it waits, and scheduler/make_room_by_amount.go chooses the worker and the keys that leave it.
+// class_resource_reason.go says why it waits, and scheduler/make_room.go chooses the worker and the keys that leave it.
 //
 // Only the worker's code knows a key's amount. So a new key is bound to any worker with the resource, and takes no room yet. The worker
 // claims the amount before it loads the key:
@@ -20,8 +20,8 @@ import (
 //	                       +-----> there is none: the binding is deleted, its calls wait again, and a KeyNeed keeps the amount
 //
 // A key with a KeyNeed is bound only to a worker with room, and holds its amount at once. If no worker has room, the key reserves its
-// amount on one of them, and victims close there. They close as displaced keys, even if they are idle. A victim that a call could open
-// again would make the eviction of the others useless.
+// amount on one of them, and evicts keys there. They close as displaced keys, even if they are idle. If a call could open one of
+// them again, the eviction of the others would be useless.
 //
 // # Invariants
 //
@@ -29,8 +29,8 @@ import (
 //   - A key never gets room that an earlier reservation needs, unless that reservation may be waiting for it; see awaitingWorkers.
 //   - A key that waits for its amount has no binding, and so holds no slot.
 
-// MaxVictims limits the keys that one command closes. It is part of the log's meaning.
-const MaxVictims = 256
+// MaxEvictions limits the keys that one command closes. It is part of the log's meaning.
+const MaxEvictions = 256
 
 // claimResource gives a key its amount, or takes the key from the worker. Result.Ignored is true if the worker doesn't hold the key afterwards.
 func (m *Machine) claimResource(c *limpetv1.ClaimResource) (Result, *Refusal) {
@@ -106,10 +106,10 @@ func (m *Machine) turnKeyAway(b *state.Binding) {
 	m.unpinRunsOfKey(b.ID, func(r *state.Run) { m.clearPin(r, s.MustPin(r.ID)) })
 }
 
-// NewReservation returns the command that reserves the amount of the queued task run's key on a worker, and closes victims there.
-func NewReservation(t *state.TaskRun, w state.WorkerID, victims []*state.Binding) Command {
+// NewReservation returns the command that reserves the amount of the queued task run's key on a worker, and evicts keys there.
+func NewReservation(t *state.TaskRun, w state.WorkerID, evictions []*state.Binding) Command {
 	c := &limpetv1.EvictStickyKey{TaskRunId: string(t.ID), WorkerId: string(w)}
-	for _, b := range victims {
+	for _, b := range evictions {
 		c.Victims = append(c.Victims, b.ID.Name())
 	}
 	return &limpetv1.Command{Kind: &limpetv1.Command_EvictStickyKey{EvictStickyKey: c}}
@@ -119,32 +119,32 @@ func NewReservation(t *state.TaskRun, w state.WorkerID, victims []*state.Binding
 func (m *Machine) reserveRoom(t *state.TaskRun, c *limpetv1.EvictStickyKey) (Result, *Refusal) {
 	s, id := m.st, m.st.MustRun(t.Run).Sticky.ID
 	w, isKnown := s.Worker(state.WorkerID(c.GetWorkerId()))
-	if !isKnown || w.Tenant != t.Tenant || !MayReserve(s.View, w, t) || len(c.GetVictims()) > MaxVictims {
+	if !isKnown || w.Tenant != t.Tenant || !MayReserve(s.View, w, t) || len(c.GetVictims()) > MaxEvictions {
 		return Result{}, refuse(CodeStale, "worker_id", c.GetWorkerId(), cause.ReservationUseless)
 	}
-	var victims []*state.Binding
+	var evictions []*state.Binding
 	for _, name := range c.GetVictims() {
 		b, isBound := s.Binding(state.KeyID(string(t.Tenant) + "/" + name))
-		if !isBound || b.Worker != w.ID || !MayBeVictim(s.View, t, b) {
+		if !isBound || b.Worker != w.ID || !mayEvictForAmount(s.View, t, b) {
 			return Result{}, refuse(CodeStale, "victims", name, cause.StickyKeyInUse)
 		}
-		victims = append(victims, b)
+		evictions = append(evictions, b)
 	}
 	need := *s.KeyNeed(id)
 	if need.ReservedAt = s.Now(); need.Worker != w.ID {
 		need.Worker, need.ReservedSeq = w.ID, s.Seq()
 	}
 	m.storeNeed(&need)
-	for _, b := range victims {
-		victim := *b
-		victim.MakesRoomFor = need.ReservedSeq
-		m.displace(&victim)
+	for _, b := range evictions {
+		evicted := *b
+		evicted.MakesRoomFor = need.ReservedSeq
+		m.displace(&evicted)
 	}
 	return Result{IDs: []string{string(w.ID)}}, nil
 }
 
-// MayBeVictim reports whether the key with the binding b may leave, so that the key of the queued task run t gets its amount.
-func MayBeVictim(v state.View, t *state.TaskRun, b *state.Binding) bool {
+// mayEvictForAmount reports whether the key with the binding b may leave, so that the key of the queued task run t gets its amount.
+func mayEvictForAmount(v state.View, t *state.TaskRun, b *state.Binding) bool {
 	if b.Amount == 0 || !v.MustWorker(b.Worker).SharesResource(b.ID.Space(), v.MustRun(t.Run).Sticky.ID.Space()) {
 		return false
 	}
@@ -180,7 +180,7 @@ func RoomForCall(v state.View, w *state.Worker, t *state.TaskRun) state.Outlook 
 			continue
 		}
 		held := state.RoomOfKey(b.ID, b.Amount, space)
-		if room.Later = room.Later.Minus(held); IsBetweenCalls(v, b.ID) && !v.IsSlowToClose(b) {
+		if room.Later = room.Later.Minus(held); v.LeavesSoon(b) {
 			room.Soon = room.Soon.Minus(held)
 		}
 	}

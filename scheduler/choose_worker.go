@@ -13,7 +13,7 @@ import (
 func (d *decider) assignUnpinned(t *state.TaskRun) bool {
 	w, reason := d.chooseWorker(t)
 	if w == nil && d.view.CountBindings() > 0 {
-		if d.view.MustRun(t.Run).UsesKey() && d.makeRoomForKey(t) {
+		if d.view.MustRun(t.Run).UsesKey() && d.makeRoom(t, 0) {
 			w, reason = d.chooseWorker(t)
 		}
 	}

@@ -37,18 +37,14 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	return d.bestWorkerForKey(run, t, nil)
 }
 
-// bestPreferredWorker is like bestWorkerAmong, but leaves out the workers that the key avoids.
+// bestPreferredWorker is like bestWorkerAmong, but leaves out the workers that the key avoids in favour of others in the list.
 func (d *decider) bestPreferredWorker(workers iter.Seq[*state.Worker], run *state.Run, t, next *state.TaskRun) (*state.Worker, int64) {
 	best, score := d.bestWorkerAmong(workers, run, t, next)
 	if best == nil || !d.mayBeAvoided(best, run) {
 		return best, score
 	}
-	isPreferred := map[state.WorkerID]bool{} // never iterated
-	for _, w := range d.preferredWorkers(run, t) {
-		isPreferred[w.ID] = true
-	}
-	rest := slices.DeleteFunc(slices.Collect(workers), func(w *state.Worker) bool { return !isPreferred[w.ID] })
-	return d.bestWorkerAmong(slices.Values(rest), run, t, next)
+	suitable := slices.DeleteFunc(slices.Collect(workers), func(w *state.Worker) bool { return !w.IsServing() || !d.suitsRun(w, run, t) })
+	return d.bestWorkerAmong(slices.Values(d.withoutAvoidedWorkers(suitable, run, t)), run, t, next)
 }
 
 // bestWorkerAmong is like bestWorkerForKey, but examines each of some workers. The worker of the key's reservation comes first.
@@ -74,9 +70,8 @@ func (d *decider) bestWorkerAmong(workers iter.Seq[*state.Worker], run *state.Ru
 // bestWorkerForKey is the search of chooseWorkerForKey. Unless next is nil, the worker must be able to run it too.
 func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*state.Worker, string) {
 	if d.view.KeyNeed(run.Sticky.ID) == nil {
-		// The quick search skips the workers that may be avoided. That is right if it finds one whose loads don't fail.
-		w, score, hasSkipped := d.bestWorkerOfProfiles(run, t, next)
-		if !hasSkipped || (w != nil && !w.LoadFailuresOf(run.Sticky.ID.Space()).IsBroken()) {
+		// The quick search skips the workers that may be avoided. That is right if it finds another one.
+		if w, score, hasSkipped := d.bestWorkerOfProfiles(run, t, next); w != nil || !hasSkipped {
 			return w, reasonForScore(score)
 		}
 	}

@@ -13,8 +13,8 @@
 //	choose_worker.go           the choice among free workers, for a task run or a whole run; ranking.go speeds it up
 //	choose_worker_for_key.go   the worker for a new sticky key
 //	preferred_workers.go       the workers that a new key avoids, because its load would probably fail there
-//	make_room.go               the keys that leave a full worker, so that a new key gets room
-//	make_room_by_amount.go     the same for a key that needs an amount of a resource
+//	make_room.go               the worker that makes room for a new key, if all are full
+//	plan_room.go               the keys that would have to leave one worker for that
 //	drain.go                   children that only the draining worker of their parent can run
 //	quick_expressions.go       expressions that are cheap to evaluate
 package scheduler

@@ -81,9 +81,9 @@ func plantedEvictionHistories() []plantedHistory {
 		return one(ev{Kind: kind, Key: "m/k", Amount: amount, Room: &history.Room{Total: 10, MaxKeys: maxKeys, Holders: holders}})
 	}
 	var (
-		small     = history.Holder{Key: "m/small", Amount: 2, IsLeaving: true, IsVictim: true}
-		large     = history.Holder{Key: "n/large", Amount: 6, IsLeaving: true, IsVictim: true}
-		kept      = history.Holder{Key: "n/kept", Amount: 6, IsLeaving: true, IsVictim: true, NeverEvicts: true}
+		small     = history.Holder{Key: "m/small", Amount: 2, IsLeaving: true, IsEvicted: true}
+		large     = history.Holder{Key: "n/large", Amount: 6, IsLeaving: true, IsEvicted: true}
+		kept      = history.Holder{Key: "n/kept", Amount: 6, IsLeaving: true, IsEvicted: true, NeverEvicts: true}
 		closing   = history.Holder{Key: "n/closing", Amount: 6, IsLeaving: true}
 		finishing = history.Holder{Key: "n/finishing", Amount: 4, IsLeaving: true, IsFinishing: true}
 		reserved  = history.Holder{Key: "n/waiting", Amount: 7, IsReserved: true}
@@ -91,14 +91,14 @@ func plantedEvictionHistories() []plantedHistory {
 	)
 	needless[0].Candidates = []string{"b"}
 	return []plantedHistory{
-		{"both victims are needed", "I48", "", room(history.RoomReserved, 9, 0, small, large)},
-		{"one victim would do", "I48", "m/small was evicted", room(history.RoomReserved, 8, 0, small, large)},
-		{"a victim makes room in max_keys", "I48", "", room(history.RoomReserved, 8, 1, small, large)},
+		{"both evictions are needed", "I48", "", room(history.RoomReserved, 9, 0, small, large)},
+		{"one eviction would do", "I48", "m/small was evicted", room(history.RoomReserved, 8, 0, small, large)},
+		{"an eviction makes room in max_keys", "I48", "", room(history.RoomReserved, 8, 1, small, large)},
 		{"a closing key would do", "I48", "fits beside it", room(history.RoomReserved, 8, 0, small, closing)},
 		{"a closing key waits for a call", "I48", "", room(history.RoomReserved, 5, 0, small, finishing)},
 		{"an older reservation needs room too", "I48", "", room(history.RoomReserved, 3, 0, small, reserved)},
 		{"the key fits nowhere", "I48", "still doesn't fit", room(history.RoomReserved, 11, 0, small)},
-		{"the victim never evicts", "I48", "never evicts", room(history.RoomReserved, 9, 0, kept)},
+		{"the key's class never evicts", "I48", "never evicts", room(history.RoomReserved, 9, 0, kept)},
 		{"another worker has room", "I48", "[b] had room", needless},
 		{"a key fits beside a reservation", "I48", "", room(history.AmountGranted, 3, 0, reserved)},
 		{"a key takes reserved room", "I48", "n/waiting has reserved", room(history.AmountGranted, 4, 0, reserved)},

@@ -70,10 +70,10 @@ type Room struct {
 type Holder struct {
 	Key    string `json:"key"`
 	Amount int64  `json:"amount"`
-	// IsLeaving is true for all closing keys, and IsVictim only if the event's command has closed the key. IsFinishing
+	// IsLeaving is true for all closing keys, and IsEvicted only if the event's command has closed the key. IsFinishing
 	// is true if a closing key still waits for a call or a slow close, which can take any time.
 	IsLeaving   bool `json:"is_leaving,omitempty"`
-	IsVictim    bool `json:"is_victim,omitempty"`
+	IsEvicted   bool `json:"is_evicted,omitempty"`
 	IsFinishing bool `json:"is_finishing,omitempty"`
 	IsReserved  bool `json:"is_reserved,omitempty"`
 	NeverEvicts bool `json:"never_evicts,omitempty"`
@@ -101,7 +101,7 @@ func (r Room) String() string {
 	for _, x := range r.Holders {
 		fmt.Fprintf(&text, "; %s has %d", x.Key, x.Amount)
 		switch {
-		case x.IsVictim:
+		case x.IsEvicted:
 			text.WriteString(" and is evicted")
 		case x.IsLeaving:
 			text.WriteString(" and is leaving")

@@ -160,7 +160,7 @@ func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
 
 // recordKeyDeadline records that a key begins to close because of its idle time, its age or a drain.
 func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
-	if d.idleVictims[b.ID] {
+	if d.evictedIdleKeys[b.ID] {
 		return
 	}
 	if old.End == 0 && b.End == state.KeyDrained {

@@ -273,10 +273,10 @@ type entryDiff struct {
 	at       time.Duration // true time at which the leader created the entry
 	instant  state.Instant
 
-	// refusedKeys contains the keys whose claim the entry has refused, and idleVictims the idle keys that it has evicted for an
+	// refusedKeys contains the keys whose claim the entry has refused, and evictedIdleKeys the idle keys that it has evicted for an
 	// amount. endModes contains the Mode for the attempts that a refused claim or a failed load has ended.
-	refusedKeys, idleVictims map[state.KeyID]bool
-	endModes                 map[attempt]string
+	refusedKeys, evictedIdleKeys map[state.KeyID]bool
+	endModes                     map[attempt]string
 	// declinedKeys contains the keys that a worker has declined for its full disk.
 	declinedKeys map[state.KeyID]bool
 

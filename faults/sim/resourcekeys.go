@@ -42,7 +42,7 @@ func (d *entryDiff) recordResources() {
 		return
 	}
 	d.declinedKeys = map[state.KeyID]bool{}
-	d.refusedKeys, d.idleVictims, d.endModes = map[state.KeyID]bool{}, map[state.KeyID]bool{}, map[attempt]string{}
+	d.refusedKeys, d.evictedIdleKeys, d.endModes = map[state.KeyID]bool{}, map[state.KeyID]bool{}, map[attempt]string{}
 	m := fsm.Fork(d.before)
 	m.Begin(d.entry.Stamp)
 	for _, c := range d.entry.Commands {
@@ -149,7 +149,7 @@ func (d *entryDiff) recordEviction(before, after state.View, c *limpetv1.EvictSt
 	room := d.observer.roomOf(after, w, id)
 	for i, x := range room.Holders {
 		if old, wasBound := before.Binding(keyIDOf(x.Key)); wasBound && old.End == 0 && x.IsLeaving {
-			room.Holders[i].IsVictim, d.idleVictims[old.ID] = true, !before.IsInUse(old)
+			room.Holders[i].IsEvicted, d.evictedIdleKeys[old.ID] = true, !before.IsInUse(old)
 		}
 		if x.IsLeaving && isCalledBy(before, t, keyIDOf(x.Key)) { // for example by its free run
 			room.Holders[i].IsFinishing = true

@@ -68,17 +68,17 @@ func resourceCases(h history.History) map[string]int {
 			}
 		case history.RoomReserved:
 			class, _, _ := strings.Cut(e.Key, "/")
-			victims, sum := 0, e.Amount
+			evictions, sum := 0, e.Amount
 			for _, x := range e.Room.Holders {
-				if sum += x.Amount; x.IsVictim {
-					victims++
+				if sum += x.Amount; x.IsEvicted {
+					evictions++
 				}
-				count("key evicts a key of the other class", x.IsVictim && !strings.HasPrefix(x.Key, class))
+				count("key evicts a key of the other class", x.IsEvicted && !strings.HasPrefix(x.Key, class))
 				count("key reserves beside a key that never evicts", x.NeverEvicts)
 			}
-			count("key evicts", victims > 0)
-			count("key evicts several keys", victims > 1)
-			count("key evicts for max_keys", victims > 0 && sum <= e.Room.Total)
+			count("key evicts", evictions > 0)
+			count("key evicts several keys", evictions > 1)
+			count("key evicts for max_keys", evictions > 0 && sum <= e.Room.Total)
 		}
 	}
 	return counts

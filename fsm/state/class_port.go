@@ -72,8 +72,3 @@ func (v View) IsInUse(b *Binding) bool {
 func (v View) AdmitsRunsInGrace(b *Binding) bool {
 	return b.Traffic != nil && b.LeavingSince != 0 && b.FreeRun == "" && b.End != KeyMoved && !b.HasFailedLoad && !b.IsRetired && v.Has(feature.CallsInGrace)
 }
-
-// WaitsOnlyForRequests reports whether nothing but open requests at its ports keeps a closing key from its free run.
-func (v View) WaitsOnlyForRequests(b *Binding) bool {
-	return b.Phase == BindingFinishing && b.Traffic != nil && v.OldestKeyRun(b.ID, KeyStaying) == nil
-}

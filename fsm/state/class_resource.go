@@ -163,8 +163,13 @@ func (v View) HasRoomFor(w *Worker, id KeyID) bool {
 
 // Outlook is the room that a key has on a worker now, and will have when keys that are closing have left.
 type Outlook struct {
-	// Soon includes the closing keys that wait for no call and aren't slow to close, and Later includes all of them. Neither includes stuck keys.
+	// Soon includes the closing keys for which [View.LeavesSoon] is true, and Later includes all of them. Neither includes stuck keys.
 	Now, Soon, Later Room
+}
+
+// LeavesSoon reports whether a closing key waits for no call, and isn't slow to close. Shared calls and open requests get only a grace.
+func (v View) LeavesSoon(b *Binding) bool {
+	return v.OldestOrdinaryRun(b.ID, KeyStaying) == nil && !v.IsSlowToClose(b)
 }
 
 // freeRoom returns the room for the keys of a class with a resource that no binding holds.
@@ -194,7 +199,7 @@ func (v View) LargestRoom(w *Worker, space string) Room {
 }
 
 // RoomFor returns the room for a key on a worker where its class has a resource. The reservations that come before the key's own one
-// reduce it, each by the part that its own victims won't supply. So a key doesn't wait for the slow victims of another one.
+// reduce it, each by the part that its own evictions won't supply. So a key doesn't wait for the slow evictions of another one.
 func (v View) RoomFor(w *Worker, id KeyID) Outlook {
 	space := id.Space()
 	free := v.freeRoom(w, space)
@@ -207,7 +212,7 @@ func (v View) RoomFor(w *Worker, id KeyID) Outlook {
 		}
 		room := RoomOfKey(b.ID, b.Amount, space)
 		out.Later, closing[b.MakesRoomFor] = out.Later.Plus(room), closing[b.MakesRoomFor].Plus(room)
-		if v.OldestOrdinaryRun(b.ID, KeyStaying) == nil && !v.IsSlowToClose(b) {
+		if v.LeavesSoon(b) {
 			out.Soon = out.Soon.Plus(room)
 		} else {
 			slow[b.MakesRoomFor] = slow[b.MakesRoomFor].Plus(room)

@@ -175,6 +175,24 @@ func TestSecondKeyLeavesIfTheFirstIsInALongCall(t *testing.T) {
 	})
 }
 
+func TestWaitingKeysShareThePlacesOfSeveralWorkers(t *testing.T) {
+	worker := func(name string) string { return plainWorker(name, 5, "c-free,", "c-free,max=2,") }
+	const busy = "trigger KEY1 c.a sticky=c/KEY\ntrigger KEY2 c.a sticky=c/KEY\nstart KEY1.a"
+	given := resourceClasses + worker("one") + idleKey("a") + "sleep 1ms" + idleKey("b") + "sleep 1ms" +
+		onlyOn("one", worker("two")+idleKey("c")+"sleep 1ms"+idleKey("d")) + "sleep 10s"
+	holds := func(one, two string) string { return "\n? holds one => " + one + "\n? holds two => " + two + "\n" }
+	playWithRestores(t, given, []scenario{
+		{"one idle key for each", forEachKey(callKey, "x", "y", "z") + holds("a=0- b=0-", "c=0- d=0")},
+		{"closing keys count on any worker", "release-key c/d" + forEachKey(callKey, "x", "y") + holds("a=0- b=0", "c=0 d=0-")},
+		{"one busy key for each", forEachKey(busy, "a", "b", "c", "d") + forEachKey(callKey, "x", "y", "z") + "sleep 10s" + holds("a=0- b=0-", "c=0- d=0")},
+		{"a second key after twenty seconds", forEachKey(busy, "a", "b", "c", "d") + forEachKey(callKey, "x") + "sleep 19s\ncomplete c1.a" +
+			holds("a=0- b=0", "c=0 d=0") + "sleep 1s\ncomplete d1.a" + holds("a=0- b=0", "c=0 d=0-")},
+		{"a busy key in place of a slow close", forEachKey(busy, "b", "c", "d") + forEachKey(callKey, "x") + "name-free c/a\nstart free.a\nsleep 10s" +
+			holds("a=0- b=0", "c=0- d=0")},
+		{"after the max was lowered", "pause two\nlabel one limpet.key.c=max=1" + forEachKey(callKey, "x") + holds("x=0", "c=0 d=0")},
+	})
+}
+
 func TestClassThatNeverEvictsKeepsItsBusyKeys(t *testing.T) {
 	playWithRestores(t, strings.Replace(busyKeys, "max=2", "max=2 class.c=0,no-evict", 1), []scenario{
 		{"for a minute", "trigger new c.a sticky=c/3" + tick("1m") + "? key c/1 => one busy\n? new.a => QUEUED attempt=0"},

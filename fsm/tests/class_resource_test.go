@@ -44,11 +44,11 @@ func (p *scenarioPlayer) playResource(verb string, args []string) bool {
 		report.GetReportFailed().NoRetry = verb == "refuse-load"
 		p.apply(report)
 	case "reserve":
-		var victims []*state.Binding
+		var evictions []*state.Binding
 		for _, name := range args[2:] {
-			victims = append(victims, &state.Binding{ID: testKeyID(name)})
+			evictions = append(evictions, &state.Binding{ID: testKeyID(name)})
 		}
-		p.apply(fsm.NewReservation(p.task(args[0]), p.worker(args[1]).ID, victims))
+		p.apply(fsm.NewReservation(p.task(args[0]), p.worker(args[1]).ID, evictions))
 	default:
 		return false
 	}
@@ -242,7 +242,7 @@ func TestJustEnoughIdleKeysLeave(t *testing.T) {
 			trigger long other priority=3` + gpuWorker("two", 1, 24, "plain", "other") + "start long.a\ncomplete a.a\n? holds one => a=24-"},
 		{"none for a move to a worker that is too small", gpuWorker("one", 5, 24, "c.b ", "") + loaded("c/a=14") + gpuWorker("two", 5, 10) + "trigger r c.b sticky=c/a\n? holds one => a=14"},
 		{"for each waiting key", one + loaded("c/a=8", "c/b=8", "c/c=8") + asks("c/x=8", "c/y=8") + "? holds one => a=8- b=8- c=8"},
-		{"one victim for two keys", one + loaded("c/a=16", "c/b=8") + asks("c/x=8", "c/y=8") + "? holds one => a=16- b=8\nfree c/a\n? holds one => b=8 x=8 y=8"},
+		{"one eviction for two keys", one + loaded("c/a=16", "c/b=8") + asks("c/x=8", "c/y=8") + "? holds one => a=16- b=8\nfree c/a\n? holds one => b=8 x=8 y=8"},
 		{"with one slot", gpuWorker("one", 1, 24) + loaded("c/a=12", "c/b=12") + asks("c/x=24") + `trigger again c.a sticky=c/b
 			? holds one => a=12- b=12-
 			free c/a
@@ -297,7 +297,7 @@ func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 		{"a small key doesn't take what is free", asks("c/y=4") + "? holds one => a=8- b=8 c=4-\nfree c/c\n? holds one => a=8- b=8 y=4"},
 		{"a key that becomes idle waits", "complete b1.a\ncomplete b2.a\nsleep 9s\n? holds one => a=8- b=8 c=4"},
 		{"it leaves if the call takes long", "complete b1.a\ncomplete b2.a\nsleep 10s\n? holds one => a=8- b=8- c=4\nfree c/b\n? x.a => ASSIGNED..."},
-		{"the victim's own call passes the reservation", "trigger keep c.a sticky=c/c\ntrigger y c.a sticky=c/y parent=a1.a\nclaim y.a 4\n? holds one => a=8- b=8 c=4 y=4"},
+		{"the evicted key's own call passes the reservation", "trigger keep c.a sticky=c/c\ntrigger y c.a sticky=c/y parent=a1.a\nclaim y.a 4\n? holds one => a=8- b=8 c=4 y=4"},
 		{"the call of another key passes later", `trigger keep c.a sticky=c/c
 			trigger y c.a sticky=c/y parent=b1.a
 			claim y.a 4
@@ -310,11 +310,11 @@ func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 		{"not the key that waits for the call", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 12\nsleep 10s\n? holds one => a=8 b=8- c=4"},
 		{"no room is expected from that key", "release-key c/a\ntrigger x c.a sticky=c/x parent=a1.a\nclaim x.a 12\nsleep 10s\n? holds one => a=8- b=8- c=4"},
 		{"none if that key leaves too little", "trigger x c.a sticky=c/x parent=a1.a\nclaim x.a 17\nsleep 1m\n? holds one => a=8 b=8 c=4\n? why x.a => NO_ROOM_FOR_KEY/CALLER(c, gpu, 17, c/a)"},
-		{"none before all victims have had their stay", asks("c/new=2", "c/x=24") + "start new.a\nsleep 10s\n? need c/x => 24 on one" + asks("c/y=1") + `
+		{"none before all keys have lost their protection", asks("c/new=2", "c/x=24") + "start new.a\nsleep 10s\n? need c/x => 24 on one" + asks("c/y=1") + `
 			? holds one => a=8 b=8 c=4 new=2
 			complete new.a
 			? holds one => a=8- b=8- c=4- new=2-`},
-		{"a reservation without victims moves at once", asks("c/new=2") + "start new.a\npause one" + gpuWorker("two", 9, 24) + asks("c/d=24") +
+		{"a reservation without evictions moves at once", asks("c/new=2") + "start new.a\npause one" + gpuWorker("two", 9, 24) + asks("c/d=24") +
 			"start d.a\nresume one" + asks("c/x=24") + `sleep 10s
 			? need c/x => 24 on one
 			complete d.a
@@ -335,9 +335,9 @@ func TestBusyKeysLeaveForAnAmount(t *testing.T) {
 func TestCommandThatReservesRoomIsChecked(t *testing.T) {
 	given := resourceClasses + gpuWorker("one", 5, 24) + working("c/a=12") + loaded("c/b=12") + "trigger x c.a sticky=c/x" + gpuWorker("small", 5, 2) + "no-scheduler\nclaim x.a 12\n"
 	playWithRestores(t, given, []scenario{
-		{"an idle victim", "reserve x.a one c/b\n? holds one => a=12 b=12-"},
-		{"a busy victim", "reserve x.a one c/b c/a\n? refusal => ...IN_USE...\n? holds one => a=12 b=12\n? need c/x => 12"},
-		{"an unknown victim", "reserve x.a one c/none\n? refusal => ...IN_USE..."},
+		{"an idle key", "reserve x.a one c/b\n? holds one => a=12 b=12-"},
+		{"a busy key", "reserve x.a one c/b c/a\n? refusal => ...IN_USE...\n? holds one => a=12 b=12\n? need c/x => 12"},
+		{"an unknown key", "reserve x.a one c/none\n? refusal => ...IN_USE..."},
 		{"a worker that is too small", "reserve x.a small\n? refusal => ...RESERVATION_USELESS..."},
 	})
 }

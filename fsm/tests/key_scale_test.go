@@ -12,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // newKeyHosts returns a cluster with three workers for the workflows say and forget.
@@ -105,6 +106,35 @@ func TestNewKeysSpreadEvenly(t *testing.T) {
 	}
 	if got := counts(); slices.Max(got) > 51 || slices.Min(got) < 20 {
 		t.Errorf("the workers have %v keys, want at most 1.25 times the mean", got)
+	}
+}
+
+// BenchmarkKeysWaitForRoom measures a pass that can do nothing, while 300 keys wait for 50 full workers.
+func BenchmarkKeysWaitForRoom(b *testing.B) {
+	for _, c := range []struct{ name, eachKey, then string }{
+		{"closing", "complete k.a", ""},
+		{"busy", "start k.a", ""},
+		{"overdue", "start k.a", "sleep 25s"},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			p := &scenarioPlayer{testCluster: newTestCluster(b)}
+			p.skipsInvariantChecks = true
+			p.playText(resourceClasses)
+			for i := range 50 * 8 {
+				if i%8 == 0 {
+					p.playText(plainWorker(fmt.Sprint("w", i), 10, "c-free,", "c-free,max=8,"))
+				}
+				p.playText(fmt.Sprintf("trigger k c.a sticky=c/k%d\n%s", i, c.eachKey))
+			}
+			p.playText(forEachKey(callKey, generate(300, func(i int) string { return fmt.Sprint("x", i) })...) + c.then)
+			draft := p.m.Draft(p.m.Stamp())
+			for b.Loop() {
+				scheduler.Decide(draft, state.Cursor{})
+			}
+			if draft.Len() > 0 {
+				b.Errorf("the passes have added %d commands", draft.Len())
+			}
+		})
 	}
 }
 
