@@ -392,6 +392,11 @@ func (n Named) Plan(seed uint64) *Plan {
 			p.Steps, p.Length = slices.Clone(n.Steps), 0
 			p.prepareResourceProbe(s.Targets)
 		}
+		if s.Operation == ProbePorts {
+			p.Steps, p.Length, p.OldLevel, p.SDKClients = slices.Clone(n.Steps), s.At+s.For+time.Second, 0, nil
+			p.Workers = []WorkerPlan{{Slots: 4, Zone: "a", Size: 1, Keys: keyOptions{max: 1}.String()}}
+			p.StoreClass()
+		}
 		if s.Operation == UseClasses {
 			p.useOnlyThreeWorkers()
 			p.ServeClass()

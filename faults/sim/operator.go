@@ -59,6 +59,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseFolders:      func(s Step) { w.useFolders(host, s.For) },
 		UsePorts:        func(s Step) { w.usePorts(host, s.For) },
 		ProbeLostDisk:   func(s Step) { w.probeLostDisk(host, s.For) },
+		ProbePorts:      func(s Step) { w.probePorts(host, s.For) },
 		ProbeFreeSpace:  func(s Step) { w.probeFreeSpace(host, s.For) },
 		ProbeFullDisk:   func(s Step) { w.probeFullDisk(host, s.For) },
 		UseResources:    func(s Step) { w.useResources(host, s.For) },

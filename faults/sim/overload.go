@@ -61,7 +61,7 @@ func (p *Plan) limitWorkers(resource string) {
 // hasProbes reports whether the plan measures waits. All tasks are short then, and methods change nothing.
 func (p *Plan) hasProbes() bool {
 	return slices.ContainsFunc(p.Steps, func(s Step) bool {
-		return s.Operation == Overload || s.Operation.probesDisks() || s.Operation == ProbeResources
+		return s.Operation == Overload || s.Operation.probesDisks() || s.Operation == ProbeResources || s.Operation == ProbePorts
 	})
 }
 

@@ -151,6 +151,7 @@ const (
 	UsePorts        Operation = "use-ports"         // report traffic for the keys of a stored class, for the time For; the workers then declare ports
 	ProbeLostDisk   Operation = "probe-lost-disk"   // measure how long SOFT keys wait for a lost disk; the workers need DeclareFolder
 	ProbeFullDisk   Operation = "probe-full-disk"   // like ProbeLostDisk, for keys whose disk has no room
+	ProbePorts      Operation = "probe-ports"       // check what requests change for a deleted key, and for a key whose server starts; selects the workers
 	ProbeFreeSpace  Operation = "probe-free-space"  // like ProbeLostDisk, for volumes without free space
 	UseResources    Operation = "use-resources"     // call keys of many sizes for the time For; the workers need a Resource
 	ProbeResources  Operation = "probe-resources"   // register both classes with a resource; all tasks are short, so waits have a limit

@@ -33,7 +33,7 @@ func trafficPlans() []Named {
 		{At: 8 * s, For: 2 * s, Operation: CrashLeader},
 		{At: 12 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w3"}},
 		{At: 15 * s, For: 3 * s, Operation: WorkerCrash, Targets: []string{"w1"}},
-	}}}
+	}}, {"requests-hold-keys", []Step{{At: s, For: 30 * s, Operation: ProbePorts}}}}
 }
 
 // addPorts declares ports in a third of the scenarios with a stored class. Older builds would refuse the workers.
@@ -44,7 +44,7 @@ func (d randomizer) addPorts(p *Plan) {
 }
 
 func (p *Plan) hasPorts() bool {
-	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Operation == UsePorts })
+	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Operation == UsePorts || s.Operation == ProbePorts })
 }
 
 // usePorts reports requests for bound keys for the given time. Some requests outlast their key, and some reports get lost.
@@ -55,11 +55,7 @@ func (w *world) usePorts(host string, length time.Duration) {
 			continue
 		}
 		b, node, grace := bound[w.randomIndex(len(bound))], w.anyNode(), w.drawDurationBetween(0, longestGrace)
-		report := func(now limpetv1.KeyTraffic_State) {
-			w.proposeForOperator(host, history.OpReportTraffic, &limpetv1.Command{Kind: &limpetv1.Command_ReportTraffic{ReportTraffic: &limpetv1.ReportTraffic{
-				Node: node, Keys: []*limpetv1.KeyTraffic{{TenantId: tenant, Space: keySpace, Key: b.ID.Key(), Fence: b.Fence, State: now, GraceMs: grace.Milliseconds()}},
-			}}})
-		}
+		report := func(now limpetv1.KeyTraffic_State) { w.reportTraffic(host, node, b, now, grace) }
 		w.background.Go(func() {
 			for _, now := range []limpetv1.KeyTraffic_State{limpetv1.KeyTraffic_STATE_ACTIVE, limpetv1.KeyTraffic_STATE_QUIET} {
 				if report(now); w.chance(0.2) {
@@ -72,6 +68,49 @@ func (w *world) usePorts(host string, length time.Duration) {
 			report(limpetv1.KeyTraffic_STATE_NONE)
 		})
 	}
+}
+
+func (w *world) reportTraffic(host, node string, b *state.Binding, now limpetv1.KeyTraffic_State, grace time.Duration) {
+	w.proposeForOperator(host, history.OpReportTraffic, &limpetv1.Command{Kind: &limpetv1.Command_ReportTraffic{ReportTraffic: &limpetv1.ReportTraffic{
+		Node: node, Keys: []*limpetv1.KeyTraffic{{TenantId: tenant, Space: keySpace, Key: b.ID.Key(), Fence: b.Fence, State: now, GraceMs: grace.Milliseconds()}},
+	}}})
+}
+
+// probePorts fails the scenario if an open request lets a call reach the instance of a deleted key, or if a key is displaced while
+// callers wait for its server. It needs one worker with room for one key.
+func (w *world) probePorts(host string, length time.Duration) {
+	const key = "site"
+	// call returns the key's binding after a call has ended.
+	call := func(key string) *state.Binding {
+		_ = w.clients.waitForResult(w.ctx, host, w.startCall(w.ctx, host, &limpetv1.RunSpec{Workflow: sayMethod}, classInput{Key: key}))
+		b, isBound := w.observer.latest().view.Binding(storedKeyID(key))
+		if !isBound {
+			w.fail("the key %s has no worker after its call, so the probe would test nothing", key)
+			return &state.Binding{ID: storedKeyID(key)}
+		}
+		return b
+	}
+	if !w.registerForProbe(host, length) {
+		return
+	}
+	old := call(key)
+	w.reportTraffic(host, "n1", old, limpetv1.KeyTraffic_STATE_ACTIVE, longestGrace)
+	w.deleteKey(host, key)
+	b := call(key)
+	if b.Since == old.Since {
+		w.fail("a call has reached the instance that the key %s had before its deletion", key)
+		return
+	}
+
+	w.reportTraffic(host, "n1", b, limpetv1.KeyTraffic_STATE_STARTING, longestGrace)
+	w.background.Go(func() { call("other") })
+	if sleep(w.ctx, roomPatience+2*time.Second) != nil {
+		return
+	}
+	if now, isBound := w.observer.latest().view.Binding(b.ID); !isBound || now.End != 0 {
+		w.fail("the key %s was displaced while callers waited for its server", key)
+	}
+	w.reportTraffic(host, "n1", b, limpetv1.KeyTraffic_STATE_NONE, 0)
 }
 
 // seenTraffic contains the reports that protect one instance.
@@ -133,7 +172,7 @@ func (d *entryDiff) noteReport(r *limpetv1.ReportTraffic) {
 	}
 	d.previous.traffic[id] = cmp.Or(d.previous.traffic[id], &seenTraffic{byNode: map[string]seenReport{}})
 	d.previous.traffic[id].byNode[r.GetNode()] = seenReport{
-		k.GetState() == limpetv1.KeyTraffic_STATE_ACTIVE, d.view.Now().Add(trafficLease), time.Duration(k.GetGraceMs()) * time.Millisecond,
+		k.GetState() != limpetv1.KeyTraffic_STATE_QUIET, d.view.Now().Add(trafficLease), time.Duration(k.GetGraceMs()) * time.Millisecond,
 	}
 }
 

@@ -255,6 +255,12 @@ func TestEvictionOfKeysWithTraffic(t *testing.T) {
 			? gets r.a => one ...`},
 	})
 	playWithRestores(t, portMethods+portWorker("one", "max=1"), []scenario{
+		{"spares a key while its server starts", idleKey("1") + "traffic n1 c/1 STARTING" + third + `
+			sleep 25s
+			traffic n1 c/1 STARTING
+			sleep 25s
+			traffic n1 c/1 ACTIVE
+			? key c/1 => one busy` + tick("5s") + "? key c/1 => one finishing aged"},
 		{"spares a key until its first request has been served", `
 			trigger a c.limpet-load sticky=c/1
 			trigger b c.limpet-load sticky=c/2
