@@ -17,7 +17,21 @@ func (d *decider) assignUnpinned(t *state.TaskRun) bool {
 			w, reason = d.chooseWorker(t)
 		}
 	}
+	if w != nil && d.mayOvertakeInThisPass(t, w) {
+		d.incomplete = true
+		return false
+	}
 	return w != nil && d.assign(t, w, reason)
+}
+
+// mayOvertakeInThisPass reports whether an earlier call of the key of t must try the worker w first. Although workers only get fuller, a
+// command of this pass can have opened w for the key: by ending a reservation, or by making a better worker unavailable.
+func (d *decider) mayOvertakeInThisPass(t *state.TaskRun, w *state.Worker) bool {
+	if d.addedCommands == 0 {
+		return false
+	}
+	run := d.view.MustRun(t.Run)
+	return run.UsesKey() && (d.needOf(t) != nil || d.mayBeAvoided(w, run)) && fsm.WouldOvertake(d.view, t)
 }
 
 // chooseWorker returns the worker for a task run whose run has no pin, and the reason for the choice. The worker is nil

@@ -123,8 +123,6 @@ type decider struct {
 	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
 	// with the same requirements were skipped then; see abandonCohort.
 	abandonedRuns map[state.RunID]bool
-	// hasChangedReservations is true if this call has made, moved or ended a reservation, which can leave room for other keys.
-	hasChangedReservations bool
 	// usedWorkers lists the workers to which this call of Decide has tried to assign something.
 	usedWorkers []state.WorkerID
 }
@@ -282,11 +280,6 @@ func (d *decider) assignCohorts(cohorts cohortQueue) {
 		// place at its limit. That says nothing about the rest of the cohort.
 		if _, isPinned := d.view.Pin(t.Run); !isPinned && t.IsAssignable() {
 			need := d.needOf(t)
-			if need != nil && d.hasChangedReservations && fsm.WouldOvertake(d.view, t) {
-				d.incomplete = true // the key may have room now that its earlier call didn't find
-				cohorts.removeFirst()
-				continue
-			}
 			if steps := d.remainingSteps; !d.assignUnpinned(t) {
 				// selectCohorts has paid for this search. If it used up the steps too, each pass would end at the same cohorts.
 				if need != nil {
@@ -297,7 +290,7 @@ func (d *decider) assignCohorts(cohorts cohortQueue) {
 				continue
 			}
 			if need != nil && need.Worker != "" { // other keys may fit into the room that was reserved
-				d.hasChangedReservations, d.incomplete = true, true
+				d.incomplete = true
 			}
 			if d.abandonedRuns[t.Run] {
 				// The run has left the queue of another cohort that this call had given up, so the next task run there

@@ -205,7 +205,6 @@ func (d *decider) reserve(t *state.TaskRun, plan *roomPlan) {
 		return
 	}
 	if d.tryCommand(fsm.NewReservation(t, plan.worker.ID, plan.evictions[:min(len(plan.evictions), fsm.MaxEvictions)])) {
-		d.hasChangedReservations = true
 		d.incomplete = true                     // the key has left its cohort, whose next key needs room too
 		d.assignParked(plan.worker.ID, true, 0) // the free runs
 	}

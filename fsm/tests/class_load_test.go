@@ -71,6 +71,19 @@ func TestWorkerIsAvoidedAfterThreeFailedLoads(t *testing.T) {
 	}, "n.a", "QUEUED...", "ASSIGNED..."}})
 }
 
+// The scheduler examines the call y1 while a worker is between two pauses, and y2 after another key has begun the next pause.
+func TestCallsKeepTheirOrderWhenAWorkerBecomesAvoided(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(resourceClasses + plainWorker("old", 5) + forEachKey(failsAlone, "a", "b", "c") + "sleep 30s" +
+		onlyOn("old", plainWorker("new", 5)+forEachKey(failsAlone, "k", "l", "m")) + onlyOn("new", strings.Repeat("trigger long plain\n", 5)) + `
+		no-scheduler
+		trigger y1 c.a sticky=c/y
+		trigger z c.read sticky=c/z
+		trigger y2 c.b sticky=c/y`)
+	p.scheduleUntilDone()
+	p.playText("? gets z.read => old...\n? gets y1.a => new...\n? y2.b => QUEUED...")
+}
+
 func TestAvoidedWorkerAndRoom(t *testing.T) {
 	broken := plainWorker("bad", 5) + forEachKey(failsAlone, "a", "b", "c")
 	brokenGPU := gpuWorker("bad", 5, 24) + forEachKey(failsAlone, "a", "b", "c")
