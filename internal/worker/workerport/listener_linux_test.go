@@ -150,6 +150,7 @@ func TestListenerOfADaemonIsAccepted(t *testing.T) {
 		"rootless Docker":          `ln -s "$0" rootlesskit; exec ./rootlesskit server stray`,
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			f := newFixture(t)
 			wait := f.beginClient()
 			f.runOutside(f.Number("web"), script)
@@ -166,6 +167,7 @@ func TestServersOfOtherKeysAreNoDaemons(t *testing.T) {
 		"daemonised without start": `("$0" server stray &); exit`,
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			f := newFixture(t)
 			wait := f.beginClient()
 			f.runOutside(f.Number("web"), script)
@@ -177,6 +179,7 @@ func TestServersOfOtherKeysAreNoDaemons(t *testing.T) {
 		"daemonised by another worker": `(PORT=$1 setsid "$0" server &); sleep 100`,
 	} {
 		t.Run(name, func(t *testing.T) { // these even know the number, as the second server of the same instance can
+			t.Parallel()
 			f := newFixture(t)
 			wait := f.beginClient()
 			args := []string{"sh", "-c", script, testProgram(), strconv.Itoa(f.Number("web"))}
@@ -187,10 +190,10 @@ func TestServersOfOtherKeysAreNoDaemons(t *testing.T) {
 }
 
 func TestWorkerWithoutRootBesideAWorkerOfRoot(t *testing.T) {
+	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run the two workers as different users")
 	}
-	t.Parallel()
 	for name, script := range map[string]string{"a daemon": `exec "$0" server number=$N`, "a key": `exec "$0" server stray`} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

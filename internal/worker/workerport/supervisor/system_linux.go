@@ -127,7 +127,7 @@ func (all processTable) listensOnOrder(pid, number int) bool {
 		strings.Contains(readProc(pid, "environ"), fmt.Sprintf("PORT=%d\x00", number))
 }
 
-// namesNumber reports whether the number is a word in the arguments of a process or of an ancestor, as in those of docker-proxy.
+// namesNumber reports whether the number is a word in the arguments of a process or of an ancestor. docker-proxy gets it that way.
 func (all processTable) namesNumber(pid, number int) bool {
 	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 	return slices.ContainsFunc(all.lineage(pid), func(pid int) bool {
