@@ -404,9 +404,9 @@ func declareMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T,
 			return w.encodeResult(c.name+"."+name, out)
 		}
 		if m.isShared {
-			return w.instances[c.name].callShared(ctx, method)
+			return w.instances[c.name].callShared(ctx, m, method)
 		}
-		return w.instances[c.name].call(ctx, m.save, method)
+		return w.instances[c.name].call(ctx, m, method)
 	})
 	m.task.Timeout = defaultMethodTimeout.String()
 	for _, o := range opts {

@@ -51,8 +51,8 @@ const (
 //   - An instance serves only attempts with its own fence. If a loaded instance is closed and its key stays, the next
 //     instance gets a higher fence, unless the nodes are too old to renew one.
 //   - An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key
-//     has left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave], or if it has
-//     lost its server and Save fails. If a method has run since its last Save, that is logged and counted.
+//     has left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a method
+//     has run since its last Save, that is logged and counted.
 //   - The instance of a stored class has the version that its call names. Otherwise, it is closed and loaded again.
 //
 // Locks:
@@ -168,14 +168,14 @@ func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
 }
 
 // call executes one attempt of a call, and returns the result. It loads an instance if necessary.
-func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (callOutput, error)) (out callOutput, _ error) {
+func (s *instanceSet) call(ctx Context, m *methodSettings, method func(Context, Stateful) (callOutput, error)) (out callOutput, _ error) {
 	key, err := s.assignedKeyOf(ctx)
 	if err != nil {
 		return out, err
 	}
 	defer s.beginAttempt(parentOf(ctx), key.Key, key.Fence)()
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
-		if err := s.prepareInstance(task, e, &key, save); err != nil {
+		if err := s.prepareInstance(task, e, &key, m); err != nil {
 			return err
 		}
 		defer e.endRestartPauses()
@@ -186,7 +186,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 				s.close(e) // if the commit doesn't count and the key stays, the next instance gets a higher fence
 				out.commit.HasDroppedInstance = true
 			}
-		case save:
+		case m.save:
 			out, err = s.callAndSave(task, e, method)
 		default:
 			out, err = s.callWithoutSave(task, e, method)
@@ -198,7 +198,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 
 // prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls and requests to this instance.
 // It updates key if it reads the state from a node.
-func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, withSave bool) (err error) {
+func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, m *methodSettings) (err error) {
 	fence := s.renewals.find(key.Key, key.Fence).current
 	if e.instance != nil && e.fence > fence {
 		return s.outdatedError(e, e.fence, *key)
@@ -208,9 +208,9 @@ func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *
 		s.drop(e, reasonHigherFence)
 	}
 	if e.hasLostServer() {
-		err = s.closeAfterLostServer(task, e)
+		err = s.closeAfterLostServer(task, e, m)
 	} else if e.instance != nil {
-		err = s.saveEarlierChanges(task, e, withSave)
+		err = s.saveEarlierChanges(task, e, m.save)
 	}
 	if err != nil {
 		return err
@@ -339,11 +339,7 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		}
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
-			save := s.save
-			if e.hasLostServer() {
-				save = s.saveWithoutServer
-			}
-			reason, err = "Save has failed", save(task, e) // a saved instance has no changes to report
+			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report
 		}
 		if e.folder != nil && e.fence < key.Fence && key.Reason == "released" {
 			e.hasChanges.Store(false) // a deletion has raised the fence, so nothing is left to save

@@ -56,16 +56,10 @@ type openedPorts struct {
 	*workerport.Instance
 
 	isLoaded atomic.Bool
-	// timeInLastSave is how long Save has run since the loss of a server. The lock of the key protects it.
-	timeInLastSave time.Duration
 }
 
-const (
-	// loadTimeout is the timeout of the method with which nodes load a key.
-	loadTimeout = 10 * time.Minute
-	// lastSaveTimeout limits Save after the loss of a server, and leaves the other half of loadTimeout for Load.
-	lastSaveTimeout = loadTimeout / 2
-)
+// loadTimeout is the timeout of the method with which nodes load a key.
+const loadTimeout = 10 * time.Minute
 
 // Command describes the process of a [Port].
 type Command struct {
@@ -270,35 +264,21 @@ func (e *instanceEntry) hasLostServer() bool {
 	return ports != nil && ports.NeedsReload()
 }
 
-// closeAfterLostServer saves and closes an instance, so that the attempt loads a new one. If the attempt ends during Save, the
-// instance stays for the next attempt.
-func (s *instanceSet) closeAfterLostServer(task *taskContext, e *instanceEntry) error {
+// closeAfterLostServer saves and closes an instance, so that the attempt loads a new one. After a failed Save, the instance stays
+// without its requests, as in a free run. A method may then repair what can't be saved, unless the method depends on the reload.
+func (s *instanceSet) closeAfterLostServer(task *taskContext, e *instanceEntry, m *methodSettings) error {
 	e.gate.shut(sharedGrace)
-	if err := s.saveWithoutServer(task, e); err != nil && !givesUpChanges(err) && e.instance != nil {
-		e.gate.open(loadedInstance{e.instance, e.fence, e.state, e.folder})
-		return err
-	}
-	s.drop(e, "Save has failed") // a saved instance has no changes to report
-	return nil
-}
-
-// saveWithoutServer saves an instance that has lost its server. A Save that needs this server can never succeed, and would lock
-// the key. So after two failures, or after lastSaveTimeout in all attempts together, the error gives up the changes. The server isn't
-// started again for Save, which would then replace the stored data with those of an empty server.
-func (s *instanceSet) saveWithoutServer(task *taskContext, e *instanceEntry) error {
-	ports, began := e.ports.Load(), time.Now()
-	ctx, cancel := context.WithTimeout(task, lastSaveTimeout-ports.timeInLastSave)
-	defer cancel()
 	e.hasChanges.Store(true) // requests can have changed the instance without a method
-	err := s.save(task.withContext(ctx), e)
-	if err != nil && !givesUpChanges(err) && ctx.Err() == nil {
-		err = s.save(task.withContext(ctx), e) // the first try can have met a stale connection to the database
+	err := s.save(task, e)
+	if err == nil || givesUpChanges(err) || e.instance == nil {
+		s.drop(e, "Save has failed") // a saved instance has no changes to report
+		return nil
 	}
-	ports.timeInLastSave += time.Since(began)
-	if err == nil || task.Err() != nil {
+	e.gate.open(loadedInstance{e.instance, e.fence, e.state, e.folder})
+	if m.save || m.isOfLibrary {
 		return err
 	}
-	return NonRetryable(err)
+	return nil
 }
 
 // drainPorts refuses new connections, and waits for the open ones. It leaves half of the free run's time for Save and Close.

@@ -412,7 +412,7 @@ func TestInstanceIsLoadedAgainAfterTheServerOfItsLoadHasEnded(t *testing.T) {
 	s.wantSteps("work a", "work a")
 }
 
-func TestReloadWaitsForTheRunningMethod(t *testing.T) {
+func TestReloadWaitsForTheRunningMethodAndForASave(t *testing.T) {
 	s, began, stopped := startPreviews(t), make(chan struct{}), make(chan struct{})
 	s.on("load", s.startServer)
 	s.on("work", func(limpet.Context) error {
@@ -429,60 +429,14 @@ func TestReloadWaitsForTheRunningMethod(t *testing.T) {
 	_, err = running.Result(t.Context())
 	wantNoError(t, err)
 	s.wantSteps("load a", "work a", "peek a")
-}
 
-func TestSaveThatNeedsItsEndedServerDoesNotLockTheKey(t *testing.T) {
-	s := startPreviews(t)
-	s.on("load", s.startServer)
-	s.on("work", func(limpet.Context) error {
-		s.instance.Load().State.Edits++
-		return nil
-	})
+	s.on("save", failStep)
+	s.on("save", failStep)
+	wantText(t, fmt.Sprint(s.load()), "Save")
 	s.call(s.work)
-	s.wantSteps("load a", "work a")
-	reloadAfter := func(saves ...func(limpet.Context) error) {
-		s.crashServer()
-		s.on("load", s.startServer)
-		s.counterService.on("save", saves...)
-		wantNoError(t, s.load())
-		s.wantSteps(append(slices.Repeat([]string{"save a"}, len(saves)), "close a", "load a")...)
-		s.wantPorts("after the reload", true, true)
-	}
-	reloadAfter(failStep, func(ctx limpet.Context) error {
-		if deadline, ok := ctx.Deadline(); !ok || time.Until(deadline) > 5*time.Minute {
-			t.Errorf("Save can wait until %v", deadline)
-		}
-		return nil
-	})
-	reloadAfter(func(limpet.Context) error { return limpet.NonRetryable(errInjected) })
-	reloadAfter(failStep, failStep)
-	s.wantLog("dropped without being saved")
-	if got := s.instance.Load().State.Edits; got != 1 {
-		t.Errorf("the new instance has %d edits, want 1", got)
-	}
-
-	s.crashServer()
-	s.counterService.on("save", failStep, failStep)
-	wantText(t, fmt.Sprint(s.cluster.Release("preview", "a")), "Save")
-	s.wantSteps("save a", "save a", "close a")
-}
-
-func TestSaveWithoutItsServerOutlivesACancelledCall(t *testing.T) {
-	s, began := startPreviews(t), make(chan struct{})
-	s.on("load", s.startServer)
+	s.wantPorts("after a failed Save", false, true)
 	wantNoError(t, s.load())
-	s.crashServer()
-	s.on("save", func(ctx limpet.Context) error {
-		close(began)
-		<-ctx.Done()
-		return ctx.Err()
-	})
-	running, err := s.work.Start(t.Context(), "a", struct{}{})
-	wantNoError(t, err)
-	<-began
-	wantNoError(t, running.Cancel(t.Context()))
-	wantNoError(t, s.load())
-	s.wantSteps("load a", "save a", "save a", "close a", "load a")
+	s.wantSteps("save a", "save a", "work a", "save a", "close a", "load a")
 }
 
 func TestSharedCallFromBeforeTheLatestCommitCausesNoReload(t *testing.T) {

@@ -65,7 +65,7 @@ type sharedCall struct {
 }
 
 // callShared executes one attempt of a shared call, and returns the result.
-func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
+func (s *instanceSet) callShared(ctx Context, m *methodSettings, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
 	key, err := s.assignedKeyOf(ctx)
 	if err != nil {
 		return none, err
@@ -75,7 +75,7 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 	task, call := parentOf(ctx).withContext(interruptible), &sharedCall{interrupt: interrupt, returned: make(chan struct{})}
 	e := s.enter(key.Key)
 	defer s.leave(e)
-	if err := s.awaitAdmission(task, e, key, call); err != nil {
+	if err := s.awaitAdmission(task, e, key, m, call); err != nil {
 		return none, err
 	}
 	defer e.gate.dismiss(call)
@@ -131,7 +131,7 @@ func (s *instanceSet) runOrAbandon(task *taskContext, instance Stateful, method 
 // awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can. Beside a running method, the
 // call joins an instance that has lost its server, because it may be the call that stops this method. It also joins if it was
 // assigned before the latest commit, because the new instance could load the state without that commit.
-func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, call *sharedCall) error {
+func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, m *methodSettings, call *sharedCall) error {
 	defer s.beginAttempt(task, key.Key, key.Fence)()
 	prepareIfUnlocked := func(needsLatestVersion bool) (wasUnlocked bool, err error) {
 		select {
@@ -147,7 +147,7 @@ func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key as
 			return true, nil
 		}
 		e.times = task.times
-		return true, s.prepareInstance(task, e, &key, false)
+		return true, s.prepareInstance(task, e, &key, m)
 	}
 	if e.hasLostServer() {
 		if _, err := prepareIfUnlocked(true); err != nil {

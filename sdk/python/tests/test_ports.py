@@ -405,55 +405,26 @@ async def test_shared_calls_wait_for_a_reload_that_has_begun() -> None:
     assert worker.events == [*RELOAD, "peek", "peek"]
 
 
-async def lose_server(*saves: Any) -> Worker:
-    """Returns a worker whose instance needs a reload. Each further `save` raises the next error, or waits for None."""
-    pending = list(saves)
-
-    async def save() -> None:
-        worker.script.update({"save": save} if pending[1:] else {})
-        if error := pending.pop(0):
-            raise error
-        await asyncio.Event().wait()
-
-    worker = Worker({"save": save})
+@pytest.mark.parametrize(
+    ("method", "error", "events"),
+    [
+        ("limpet-load", OSError(), ["save"]),
+        ("work", OSError(), ["save", "work"]),
+        ("peek", OSError(), ["save", "peek"]),
+        ("limpet-load", limpet.NonRetryableError("the server had the data"), RELOAD),
+    ],
+)
+@in_virtual_time
+async def test_failed_save_delays_a_reload_unless_it_gives_up(method: str, error: Exception, events: list[str]) -> None:
+    worker = Worker({"save": error})
     await worker.call()
     worker.take_events()
     worker.opened.needs_reload = True
-    return worker
-
-
-@pytest.mark.parametrize(
-    ("errors", "tries", "unsaved"),
-    [([OSError()], 2, 0), ([OSError(), OSError()], 2, 1), ([limpet.NonRetryableError("the server had it")], 1, 1)],
-)
-@pytest.mark.parametrize("method", ["limpet-load", "work", "peek"])
-@in_virtual_time
-async def test_failing_save_does_not_block_a_reload(method: str, errors: list[Any], tries: int, unsaved: int) -> None:
-    worker = await lose_server(*errors)
     task = await worker.call(method)
-    assert worker.events == ["save"] * (tries - 1) + RELOAD + [method] * (method != "limpet-load")
-    assert (task.running.exception(), worker.instances.unsaved) == (None, unsaved)
-
-
-@in_virtual_time
-async def test_save_that_waits_for_its_ended_server_has_five_minutes_in_all_calls() -> None:
-    worker = await lose_server(None, None)
-    first = await worker.call()
-    await asyncio.sleep(99)
-    first.running.cancel()
+    assert worker.take_events() == events and bool(task.running.exception()) == (events == ["save"])
+    assert worker.instances.unsaved == (events == RELOAD)
     await worker.call("limpet-load")
-    await asyncio.sleep(198)
-    assert worker.take_events() == ["save", "save"]
-    await asyncio.sleep(2)
-    assert (worker.events, worker.instances.unsaved) == (RELOAD[1:], 1)
-
-
-@in_virtual_time
-async def test_key_leaves_although_its_save_needs_the_ended_server() -> None:
-    worker = await lose_server(OSError("refused"), OSError("refused"))
-    with pytest.raises(limpet.NonRetryableError, match="refused"):
-        await worker.instances.free(Task("k", 1))
-    assert (worker.events[1:], worker.instances.unsaved) == (["save", "save", "close", *RELEASE], 1)
+    assert worker.events == ([] if events == RELOAD else RELOAD)
 
 
 @in_virtual_time

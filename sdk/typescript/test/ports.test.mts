@@ -385,63 +385,23 @@ test('a shared call from before the latest commit causes no reload, which would 
   assert.deepEqual(events, [...loading(1), 'peek']);
 });
 
-/** loseServer returns a worker whose instance needs a reload, and whose next saves have these outcomes. */
-async function loseServer(...saves: (() => unknown)[]) {
-  const script: Record<string, () => unknown> = { save };
-  function save() {
-    if (saves.length > 1) script.save = save;
-    return saves.shift()?.();
-  }
-  const worker = scriptedWorker(script);
-  await worker.call('load');
-  worker.events.length = 0;
-  worker.loseServer();
-  return worker;
-}
-
-const refused = () => Promise.reject(new Error('refused'));
-
-test('a failing save does not block a reload', async () => {
-  for (const [saves, expected, unsaved] of [
-    [[refused], ['save', ...reloading], 0],
-    [[refused, refused], ['save', ...reloading], 1],
-    [[() => Promise.reject(new NonRetryableError('the server had the data'))], reloading, 1],
+test('a failed save delays a reload, unless it gives up', async () => {
+  for (const [name, error, expected] of [
+    ['load', new Error('down'), ['save']],
+    ['restart', new Error('down'), ['save', 'restart', 'in-method']],
+    ['peek', new Error('down'), ['save', 'peek']],
+    ['load', new NonRetryableError('the server had the data'), reloading],
   ] as const) {
-    for (const name of ['load', 'edit', 'peek']) {
-      const { events, instances, call } = await loseServer(...saves);
-      assert.ok(!((await call(name)) instanceof Error));
-      assert.deepEqual(
-        [events.filter((event) => event !== name || name === 'load'), instances.unsaved],
-        [expected, unsaved],
-      );
-    }
+    const { events, instances, call, loseServer } = scriptedWorker({ save: () => Promise.reject(error) });
+    await call('load');
+    events.length = 0;
+    loseServer();
+    const hasFailed = (await call(name)) instanceof Error;
+    const givesUp = expected === reloading;
+    assert.deepEqual([events.splice(0), hasFailed, instances.unsaved], [expected, expected.length === 1, +givesUp]);
+    await call('load');
+    assert.deepEqual(events, givesUp ? [] : reloading);
   }
-});
-
-test('a save that waits for its ended server has five minutes in all calls', async (t) => {
-  const controller = new AbortController();
-  const { events, instances, call } = await loseServer(() => untilAborted(never(), [controller.signal]), never);
-  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
-  const first = call('edit', 1, controller);
-  await settle();
-  t.mock.timers.tick(100_000);
-  controller.abort();
-  await first;
-  const second = call('load');
-  await settle();
-  t.mock.timers.tick(199_000);
-  await settle();
-  assert.deepEqual(events.splice(0), ['save', 'save']);
-  t.mock.timers.tick(1000);
-  await second;
-  // The abandoned save keeps the folder locked.
-  assert.deepEqual([events, instances.unsaved], [reloading.slice(1).filter((event) => event !== 'unlock'), 1]);
-});
-
-test('a key leaves although its save needs the ended server', async () => {
-  const { events, instances, free } = await loseServer(refused, refused);
-  await free();
-  assert.deepEqual([events, instances.unsaved], [['drain', 'save', 'save', ...ending], 1]);
 });
 
 test("a call's end cancels a start in its method, but not in its load", async () => {

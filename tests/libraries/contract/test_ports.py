@@ -289,28 +289,6 @@ def test_end_of_an_awaited_server_loads_the_instance_again_after_its_call(one_ca
     assert new["lines"] == ["unsaved"] and int(new["fence"]) > int(old["fence"])
 
 
-def test_save_that_always_fails_after_a_crash_does_not_lock_the_key(bed, one_caller, key, request_to):
-    one_caller.lines(key, "run", step("add", "saved"))
-    bed.release(key)
-    wait_until(lambda: "close" in key.events(), "the key left")
-    first = request_to(serve_in_next_load(key, "closing")).facts()
-    one_caller.lines(key, "run", step("add", "unsaved"))
-    serve_in_next_load(key).file("fail-save").touch()
-    crash(first)
-    assert request_to(key).facts()["pid"] != first["pid"]
-    key.file("fail-save").unlink()
-    assert key.events()[3:] == ["load", "save", "save", "close", "load"] and one_caller.lines(key, "run") == ["saved"]
-
-
-def test_leaving_key_starts_its_crashed_server_after_a_failed_save(bed, key, request_to):
-    crash(request_to(serve_in_next_load(key, "closing", wait=False)).facts())
-    key.file("fail-save").write_text("error")
-    key.set_steps("save", step("connect"))
-    assert not bed.release(key)
-    wait_until(lambda: "close" in key.events(), "the key left")
-    assert key.events()[:5] == ["load", "save", "save", "connected", "close"]
-
-
 def test_reload_keeps_the_folder_and_the_state(bed, language, one_caller, request_to):
     bed.shared_worker(language, "storedfolderports")
     key = serve_in_next_load(bed.key_of("storedfolderports" + language), "closing")

@@ -29,7 +29,6 @@ class Entry:
     loading: asyncio.Task[None] | None = None
     last_used: float = 0
     has_changes: bool = False  # a method has started since the last load or save
-    last_save_seconds: float = 0  # how long `save` has run since the instance has lost its server
     needs_rescue: bool = False  # false during a method
     latest_call: dict[str, Any] | None = None  # for `last_call`, if the latest method has returned without a save
 

@@ -42,9 +42,6 @@ from limpet._threads import finish
 
 T = TypeVar("T")
 
-# Limits `save` after the loss of a server, and leaves the other half of a request's call for `load`.
-_LAST_SAVE_SECONDS = SLOW_LOAD.total_seconds() / 2
-
 LOST_FOLDER = "another process has locked its folder while the companion restarted"
 
 # The ends of a method after which its worker goes on. An awaited task can be cancelled without the attempt.
@@ -120,7 +117,7 @@ class Hooks:
                 state.ownership.begin_call()
             instance.__init__()
             entry.instance, entry.state, entry.folder, entry.ports, entry.calls = instance, state, folder, ports, 0
-            entry.amount, entry.last_save_seconds = amount, 0
+            entry.amount = amount
             check_instance_members(instance)  # before `load` takes memory that no limit counts
             await instance.load()
             check_instance_members(instance)
@@ -253,30 +250,6 @@ class Hooks:
             self._fences.note_closed(instance.key, instance.fence)
             raise
         entry.has_changes = False
-
-    async def save_without_server(self, entry: Entry, task: Task) -> None:
-        """Saves an instance that has lost its server, or raises `NonRetryableError`, which gives up its changes.
-
-        A `save` that needs this server can never succeed, and would lock the key. So it gets two tries, and a limited
-        time in all attempts together. The server isn't started again for `save`, which would then replace the stored
-        data with those of an empty server.
-        """
-        entry.has_changes = True  # requests can have changed the instance without a method
-        began = asyncio.get_running_loop().time()
-        try:
-            async with asyncio.timeout(_LAST_SAVE_SECONDS - entry.last_save_seconds) as limit:
-                try:
-                    await self.save(entry, task)
-                except Exception as error:
-                    if _failure.gives_up_changes(error) or task.is_cancelled or limit.expired():
-                        raise
-                    await self.save(entry, task)  # the first try can have met a stale connection to the database
-        except Exception as error:
-            raise_if_cancelled(task)
-            reason = str(error) or f"save of {self.title(task.key)} hasn't returned within {_LAST_SAVE_SECONDS:.0f} s"
-            raise NonRetryableError(reason) from error
-        finally:
-            entry.last_save_seconds += asyncio.get_running_loop().time() - began
 
     async def close(self, entry: Entry, task: Task | None) -> None:
         async def close() -> None:

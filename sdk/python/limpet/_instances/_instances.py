@@ -18,8 +18,8 @@ Invariants:
 * An instance serves only attempts with its own fence. If a loaded instance is closed and its key stays, the next
   instance gets a higher fence, unless the nodes are too old to renew one.
 * An instance is closed without `save` if the store may be newer (another fence, or a key that has left), or if its
-  memory may contain a part of a call with `save=True`, or if it has lost its server and `save` fails. If a method has
-  run since its last `save`, that is logged and counted.
+  memory may contain a part of a call with `save=True`. If a method has run since its last `save`, that is logged and
+  counted.
 * The instance of a stored class has the version that its call names. Otherwise, it is closed and loaded again.
   The same happens if it refers to an object that a rollback has replaced.
 
@@ -151,7 +151,7 @@ class Instances:
             if entry.folder and entry.folder.locked.is_lost:
                 await self._hooks.drop_for_reload(entry, task, LOST_FOLDER)
             if entry.needs_reload:
-                await self._close_for_ports(entry, task)
+                await self._close_for_ports(entry, method, task)
             else:
                 await self._save_earlier_changes(entry, method, task)
             state = await self._stored.prepare(entry, task)
@@ -208,23 +208,24 @@ class Instances:
         self._drops.add(dropping := asyncio.create_task(drop()))
         dropping.add_done_callback(self._drops.discard)
 
-    async def _close_for_ports(self, entry: Entry, task: Task) -> None:
+    async def _close_for_ports(self, entry: Entry, method: Method, task: Task) -> None:
         """Saves and closes an instance that no request can reach, because it has lost its server or its numbers.
 
         Its memory is still valid. So the instance waits for an attempt with its fence, which makes a `save` safe. The
-        next request causes such an attempt, because the node finds no instance. If the attempt ends first, it stays.
+        next request causes such an attempt, because the node finds no instance. After a failed `save`, it stays.
         """
-        reason = ""
+        entry.has_changes = True  # requests can have changed the instance without a method
         try:
             await entry.shared.shut(GRACE_SECONDS)
-            await self._hooks.save_without_server(entry, task)
-        except NonRetryableError as error:
-            reason = str(error)
-        except BaseException:
-            if entry.instance is not None:
-                entry.shared.open(entry.instance.fence)
-            raise
-        await self._hooks.drop_for_reload(entry, task, reason)
+            await self._hooks.save(entry, task)
+        except BaseException as error:
+            if not _failure.gives_up_changes(error):
+                if entry.instance is not None:
+                    entry.shared.open(entry.instance.fence)
+                if method.options.save or method is self._class.load_method or not isinstance(error, Exception):
+                    raise
+                return  # this method may repair what can't be saved
+        await self._hooks.drop_for_reload(entry, task, "save has failed")
 
     def _check_attempt(self, entry: Entry, task: Task) -> int:
         """Returns the fence of an attempt. It raises an error if the attempt is cancelled or outdated."""
@@ -324,7 +325,7 @@ class Instances:
             with entry.shared.track(task, method.title) as attempt:
                 if self._must_reload_for_shared_call(entry, task):
                     async with self._entries.lock(task.key):
-                        await self._close_for_ports(entry, task)
+                        await self._close_for_ports(entry, method, task)
                 while not entry.shared.admit(attempt, self._check_attempt(entry, task)):
                     if entry.users:
                         await entry.shared.wait_for_change()
@@ -368,7 +369,7 @@ class Instances:
             if reason in ("released", "moved"):
                 await self._drop_if_stalled(busy, task, fence)
         async with self._entries.lock(task.key, task) as entry:
-            instance, has_lost_server = entry.instance, entry.needs_reload
+            instance = entry.instance
             if instance is not None and instance.fence > fence:  # a late free run must not drop newer state
                 return
             try:
@@ -377,9 +378,9 @@ class Instances:
                     if entry.ports:  # `save` and `close` keep the other half of the time
                         seconds = min(FREE_SECONDS, self._stop_deadline - self._entries.clock())
                         await entry.ports.drain(max(seconds, 0) / 2)
-                    await (self._hooks.save_without_server if has_lost_server else self._hooks.save)(entry, task)
+                    await self._hooks.save(entry, task)
             except BaseException as error:
-                if _failure.gives_up_changes(error) or (has_lost_server and isinstance(error, NonRetryableError)):
+                if _failure.gives_up_changes(error):
                     self._fences.forget(task.key, fence)
                     await self._hooks.drop(entry, task, "save has failed")
                     raise

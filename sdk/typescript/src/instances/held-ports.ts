@@ -23,8 +23,6 @@ const lateAnswerMs = 1000;
 export class HeldPorts {
   /** True if a restarted companion couldn't reserve the numbers again. */
   isLost = false;
-  /** How long save has run since the instance has lost its server. */
-  lastSaveMs = 0;
   #isAdmitting = false;
   readonly #ending = new AbortController();
 

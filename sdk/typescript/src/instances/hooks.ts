@@ -15,7 +15,7 @@ import type { Stored } from '../stored.js';
 import { bindLists } from '../stored-list.js';
 import type { Declarations } from '../trial.js';
 import { type Entries, type Entry, stalledSeconds } from './entries.js';
-import { describeFailure, givesUpChanges } from './failure.js';
+import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
 import { HeldFolder, lostFolder } from './held-folder.js';
 import { HeldPorts, lostPorts } from './held-ports.js';
@@ -25,8 +25,6 @@ import { finishSteps, stepsOf } from './steps.js';
 
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
-/** Limits a save after the loss of a server, and leaves the other half of a request's call for the load. */
-const lastSaveSeconds = 5 * 60;
 
 type Hook = 'load' | 'save' | 'rollback' | 'close';
 
@@ -235,31 +233,6 @@ export class Hooks {
     } catch (cause) {
       this.fences.retire(entry);
       throw this.reportFailure('save', entry, cause);
-    }
-  }
-
-  /**
-   * saveWithoutServer saves an instance that has lost its server. A save that needs this server can never succeed, and would
-   * lock the key. So after two failures, or after lastSaveSeconds in all attempts together, the error gives up the changes.
-   * The server isn't started again for the save, which would then replace the stored data with those of an empty server.
-   */
-  async saveWithoutServer(entry: Entry, task: Task): Promise<void> {
-    const [ports, began] = [entry.ports as HeldPorts, Date.now()];
-    const late = new NonRetryableError(`it hasn't returned within ${lastSaveSeconds} s`);
-    const timer = setTimeout(() => entry.running?.giveUp(late), lastSaveSeconds * 1000 - ports.lastSaveMs).unref();
-    entry.hasChanges = true; // requests can have changed the instance without a method
-    try {
-      await this.save(entry, task).catch((error: unknown) => {
-        if (givesUpChanges(error) || task.signal.aborted) throw error;
-        return this.save(entry, task); // the first try can have met a stale connection to the database
-      });
-    } catch (error) {
-      if (givesUpChanges(error) || task.signal.aborted) throw error;
-      const cause = new NonRetryableError(messageOf(error));
-      throw new NonRetryableError(cause.message, { cause });
-    } finally {
-      clearTimeout(timer);
-      ports.lastSaveMs += Date.now() - began;
     }
   }
 

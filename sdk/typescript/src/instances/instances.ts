@@ -210,20 +210,21 @@ export class Instances {
     const lost = this.#entries.get(key);
     if (lost?.folder?.locked.isLost) await this.#hooks.drop(lost, lostFolder, task);
     const [old, taskFence] = [this.#entries.get(key), this.#fences.ofTask(task)];
-    if (old?.fence === taskFence && old.ports?.needsReload) {
-      await this.#closeForPorts(old, task);
-    } else if (old?.fence === taskFence) {
+    if (old?.fence === taskFence) {
       // After a failed save, its write can still arrive. It would erase the changes of any method with this fence.
       const needsRenewal = this.#fences.needsRenewal(task);
       // A failure of a method with the option save must not lose the changes of earlier calls.
       const couldLoseChanges = old.hasChanges && (method.save || needsRenewal);
       try {
-        if (old.isGivenUp || couldLoseChanges) await this.#hooks.save(old, task);
+        if (old.isGivenUp) await this.#hooks.save(old, task);
+        else if (old.ports?.needsReload) await this.#closeForPorts(old, task);
+        else if (couldLoseChanges) await this.#hooks.save(old, task);
       } catch (error) {
-        if (method.save || old.isGivenUp) throw error;
+        const isUseless = method === this.declared.loadMethod && old.ports?.needsReload;
+        if (method.save || old.isGivenUp || isUseless) throw error;
         return old; // this method may repair what can't be saved
       }
-      if (!old.isGivenUp && !needsRenewal) return old;
+      if (this.#entries.has(key) && !old.isGivenUp && !needsRenewal) return old;
     }
     this.#refuseOutdated(task);
     if (old) await this.#dropOutdated(old, task); // a saved instance has no changes to report
@@ -244,11 +245,12 @@ export class Instances {
     return entry;
   }
 
-  /** closeForPorts saves and closes an instance that has lost its server or its numbers. If the task ends first, it stays. */
+  /** closeForPorts saves and closes an instance that has lost its server or its numbers. After a failed save, it stays. */
   async #closeForPorts(entry: Entry, task: Task): Promise<void> {
+    entry.hasChanges = true; // requests can have changed the instance without a method
     await this.#hooks.dismissShared(entry, sharedGraceMs);
     try {
-      await this.#hooks.saveWithoutServer(entry, task);
+      await this.#hooks.save(entry, task);
     } catch (error) {
       if (!givesUpChanges(error)) {
         this.#hooks.open(entry);
@@ -305,7 +307,7 @@ export class Instances {
       try {
         if (entry?.fence === fence) {
           if (entry.ports) await entry.ports.drain(this.#timeForRequestsMs, task.signal);
-          await (entry.ports?.needsReload ? this.#hooks.saveWithoutServer(entry, task) : this.#hooks.save(entry, task));
+          await this.#hooks.save(entry, task);
         }
       } catch (error) {
         if (givesUpChanges(error)) {
