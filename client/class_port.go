@@ -268,6 +268,7 @@ func (e *instanceEntry) hasLostServer() bool {
 // without its requests, as in a free run. A method may then repair what can't be saved, unless the method depends on the reload.
 func (s *instanceSet) closeAfterLostServer(task *taskContext, e *instanceEntry, m *methodSettings) error {
 	e.gate.shut(sharedGrace)
+	s.drainPorts(task, e)    // it starts the server again if an earlier Save has failed
 	e.hasChanges.Store(true) // requests can have changed the instance without a method
 	err := s.save(task, e)
 	if err == nil || givesUpChanges(err) || e.instance == nil {
@@ -275,7 +276,11 @@ func (s *instanceSet) closeAfterLostServer(task *taskContext, e *instanceEntry, 
 		return nil
 	}
 	e.gate.open(loadedInstance{e.instance, e.fence, e.state, e.folder})
-	if m.save || m.isOfLibrary {
+	if m.isOfLibrary {
+		return fmt.Errorf("%w. The key has lost its server, and is loaded again when Save succeeds. To give up its changes, "+
+			"return limpet.NonRetryable from Save, or release the key and cancel that run with --discard-state", err)
+	}
+	if m.save {
 		return err
 	}
 	return nil

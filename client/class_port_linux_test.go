@@ -432,7 +432,7 @@ func TestReloadWaitsForTheRunningMethodAndForASave(t *testing.T) {
 
 	s.on("save", failStep)
 	s.on("save", failStep)
-	wantText(t, fmt.Sprint(s.load()), "Save")
+	wantText(t, fmt.Sprint(s.load()), "Save", "--discard-state")
 	s.call(s.work)
 	s.wantPorts("after a failed Save", false, true)
 	wantNoError(t, s.load())

@@ -289,6 +289,28 @@ def test_end_of_an_awaited_server_loads_the_instance_again_after_its_call(one_ca
     assert new["lines"] == ["unsaved"] and int(new["fence"]) > int(old["fence"])
 
 
+def test_reload_starts_the_crashed_server_after_a_failed_save(one_caller, key, request_to):
+    first = request_to(serve_in_next_load(key, "closing")).facts()
+    one_caller.lines(key, "run", step("add", "unsaved"))
+    serve_in_next_load(key).file("fail-save").write_text("error")
+    key.set_steps("save", step("connect"))
+    crash(first)
+    assert "--discard-state" in error_of(request_to, key)
+    assert request_to(key).facts()["pid"] != first["pid"]
+    assert key.events() == ["load", "save", "save", "connected", "close", "terminated", "load"]
+    assert one_caller.lines(key, "run") == ["unsaved"]
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_leaving_key_starts_its_crashed_server_after_a_failed_save(bed, key, request_to, wait):
+    crash(request_to(serve_in_next_load(key, "closing", wait=wait)).facts())
+    key.file("fail-save").write_text("error")
+    key.set_steps("save", step("connect"))
+    assert not bed.release(key)
+    wait_until(lambda: "close" in key.events(), "the key left")
+    assert key.events()[:5] == ["load", "save", "save", "connected", "close"]
+
+
 def test_reload_keeps_the_folder_and_the_state(bed, language, one_caller, request_to):
     bed.shared_worker(language, "storedfolderports")
     key = serve_in_next_load(bed.key_of("storedfolderports" + language), "closing")

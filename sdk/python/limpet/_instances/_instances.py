@@ -66,6 +66,10 @@ from limpet._task import Task
 # How long a requested release waits for a method whose call has ended.
 _STALLED_SECONDS = 20
 
+_BLOCKED_RELOAD = (
+    "The key has lost its server, and is loaded again when save succeeds. To give up its changes, "
+    "raise NonRetryableError in save, or release the key and cancel that run with --discard-state"
+)
 _HIGHER_FENCE = "its key has a higher fence, because it has moved or the cluster was restored"
 
 
@@ -155,7 +159,7 @@ class Instances:
             else:
                 await self._save_earlier_changes(entry, method, task)
             state = await self._stored.prepare(entry, task)
-            if entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
+            if entry.ports and not entry.ports.is_ready and not entry.needs_reload:  # after an unfinished free run
                 await self._hooks.admit_connections(task.key, entry.ports)
                 state = await self._stored.prepare(entry, task)
             if entry.instance is None:
@@ -217,13 +221,17 @@ class Instances:
         entry.has_changes = True  # requests can have changed the instance without a method
         try:
             await entry.shared.shut(GRACE_SECONDS)
+            if entry.ports:  # it starts the server again if an earlier `save` has failed
+                await entry.ports.drain(FREE_SECONDS / 2)
             await self._hooks.save(entry, task)
         except BaseException as error:
             if not _failure.gives_up_changes(error):
                 if entry.instance is not None:
                     entry.shared.open(entry.instance.fence)
-                if method.options.save or method is self._class.load_method or not isinstance(error, Exception):
+                if method.options.save or not isinstance(error, Exception):
                     raise
+                if method is self._class.load_method:
+                    raise HookError(f"{error}. {_BLOCKED_RELOAD}") from error
                 return  # this method may repair what can't be saved
         await self._hooks.drop_for_reload(entry, task, "save has failed")
 

@@ -20,6 +20,9 @@ import { hasCancelledStep } from './step.js';
 import { reportUnusedSteps } from './steps.js';
 import { StoredCalls } from './stored-calls.js';
 
+const blockedReload =
+  'The key has lost its server, and is loaded again when save succeeds. To give up its changes, ' +
+  'throw a NonRetryableError in save, or release the key and cancel that run with --discard-state';
 const higherFence = 'its key has a higher fence, because it has moved or the cluster was restored';
 
 /**
@@ -220,8 +223,10 @@ export class Instances {
         else if (old.ports?.needsReload) await this.#closeForPorts(old, task);
         else if (couldLoseChanges) await this.#hooks.save(old, task);
       } catch (error) {
-        const isUseless = method === this.declared.loadMethod && old.ports?.needsReload;
-        if (method.save || old.isGivenUp || isUseless) throw error;
+        if (method === this.declared.loadMethod && old.ports?.needsReload) {
+          throw new Error(`${messageOf(error)}. ${blockedReload}`, { cause: error });
+        }
+        if (method.save || old.isGivenUp) throw error;
         return old; // this method may repair what can't be saved
       }
       if (this.#entries.has(key) && !old.isGivenUp && !needsRenewal) return old;
@@ -250,6 +255,7 @@ export class Instances {
     entry.hasChanges = true; // requests can have changed the instance without a method
     await this.#hooks.dismissShared(entry, sharedGraceMs);
     try {
+      await entry.ports?.drain(this.#timeForRequestsMs, task.signal); // it starts the server again if an earlier save has failed
       await this.#hooks.save(entry, task);
     } catch (error) {
       if (!givesUpChanges(error)) {

@@ -58,13 +58,18 @@ export class FakePorts {
       readOutput: (name) => portOf(name).readOutput(),
       noteCallEnd: () => {},
       admit: async () => {
-        isLoading = isDrained = false;
+        isLoading = false;
+        isDrained &&= findLostServer();
       },
+      // As in a worker, a save that has failed or that waits gets the ended processes back.
       drain: async () => {
-        // A drain is repeated after a failed save, which may need a server.
-        const ended = isDrained && !findLostServer() ? [...ports.values()].filter((port) => port.hasEnded) : [];
+        const restart = () => {
+          findLostServer();
+          return Promise.allSettled(isDrained ? [...ports.values()].map((port) => port.restartForSave()) : []);
+        };
+        await restart();
         isDrained = true;
-        await Promise.allSettled(ended.map((port) => port.waitForServer()));
+        setTimeout(restart, outputWaitMs).unref();
       },
       close: () => end(terminateMs),
     };
@@ -90,12 +95,8 @@ class FakePort {
     this.number = reservation.number;
   }
 
-  get hasEnded(): boolean {
-    return this.#server?.isRunning === false;
-  }
-
   get hasLostServer(): boolean {
-    return this.hasEnded && !!this.#server?.isAwaitedByLoad;
+    return !!this.#server?.isAwaitedByLoad && !this.#server.isRunning;
   }
 
   /** launch replaces the process. Without a command, it only repeats a process that has ended, unless `load` has awaited it. */
@@ -114,6 +115,11 @@ class FakePort {
     });
     this.#launched = launching.catch(() => {});
     return launching;
+  }
+
+  async restartForSave(): Promise<void> {
+    if (this.#server?.isRunning === false) await keepAlive(this.launch(this.#server.command));
+    await this.readOutput(); // waits for the start
   }
 
   /** waitForServer acts like a request: it starts a process again that has ended, and rejects unless it listens. */
