@@ -268,7 +268,6 @@ func (e *instanceEntry) hasLostServer() bool {
 // without its requests, as in a free run. A method may then repair what can't be saved, unless the method depends on the reload.
 func (s *instanceSet) closeAfterLostServer(task *taskContext, e *instanceEntry, m *methodSettings) error {
 	e.gate.shut(sharedGrace)
-	s.drainPorts(task, e)    // it starts the server again if an earlier Save has failed
 	e.hasChanges.Store(true) // requests can have changed the instance without a method
 	err := s.save(task, e)
 	if err == nil || givesUpChanges(err) || e.instance == nil {

@@ -48,8 +48,6 @@ type timing struct {
 	// slowStart is the time after which a process that doesn't listen gets a warning. It may be listening at another address.
 	// It also limits the wait of [Instance.Output].
 	slowStart time.Duration
-	// savePatience is the time after a drain at which ended processes start again for a save.
-	savePatience time.Duration
 	// restartPatience limits a request's wait for a start that no caller awaits. The process goes on, so that a slow server comes up too.
 	restartPatience time.Duration
 	// The first restart has no pause. The second one has firstPause, which then doubles up to maxPause. A process that has
@@ -103,7 +101,7 @@ type PortSpec struct {
 // NewHost returns a host without instances. It has no goroutine, and opens nothing.
 func NewHost(logger *slog.Logger) *Host {
 	return &Host{logger: logger, killed: make(chan struct{}), instances: map[instanceID]*Instance{}, timing: timing{
-		slowStart: 10 * time.Second, savePatience: 10 * time.Second,
+		slowStart: 10 * time.Second,
 		stopGrace: 5 * time.Second, closeTimeout: 30 * time.Second, restorePatience: 5 * time.Second,
 		listenPatience: 2 * time.Second, restartPatience: 30 * time.Second,
 		firstPause: 250 * time.Millisecond, shortPause: 2 * time.Second, maxPause: 30 * time.Second,
@@ -191,7 +189,7 @@ type Instance struct {
 	// mu also guards the changing fields of the ports and their processes.
 	mu                          sync.Mutex
 	isReady, wasReady, isClosed bool
-	isDrained                   bool   // from a drain until requests are admitted again
+	isDrained                   bool   // from a drain until the next Ready
 	onNeedsReload               func() // nil after its call
 	// changed is closed and replaced after each change that a request or a drain can wait for.
 	changed chan struct{}
@@ -252,13 +250,13 @@ func (inst *Instance) Number(name string) int {
 func (inst *Instance) Ready() {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	inst.isReady, inst.wasReady, inst.isDrained = !inst.isClosed, true, inst.isDrained && inst.needsReload()
+	inst.isReady, inst.wasReady, inst.isDrained = !inst.isClosed, true, false
 	inst.announceReload()
 	inst.notify()
 }
 
 // NeedsReload reports whether a process that the instance's load has awaited has ended by itself. No port of the instance admits
-// connections then, so a node asks for a load. The caller should drain, save and close the instance before its next call.
+// connections then, so a node asks for a load. The caller should close the instance before its next call.
 func (inst *Instance) NeedsReload() bool {
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
@@ -311,9 +309,8 @@ func (inst *Instance) CallEnded() {
 // Then it cuts the remaining ones, because a server that the instance shuts down would wait for them. If [Instance.Ready] is
 // called meanwhile, Drain returns and cuts nothing.
 //
-// A save follows a drain, and may need a process that has ended, which no request can start any more. So the ended processes start
-// again if the drain is repeated, as after a failed save, or if the instance isn't closed 10 s later, because its save may be waiting.
-// The first try gets no new process, because that lacks what the load has prepared, and most saves need none.
+// A repeated drain means that the instance's save has failed, maybe for want of a server, which no request can start any more. So it
+// starts the ended processes as a request would, and waits for them.
 func (inst *Instance) Drain(ctx context.Context) { inst.BeginDrain(ctx)() }
 
 // BeginDrain is like [Instance.Drain], but returns the wait as a function.
@@ -321,24 +318,25 @@ func (inst *Instance) BeginDrain(ctx context.Context) (wait func()) {
 	began := time.Now()
 	inst.mu.Lock()
 	defer inst.mu.Unlock()
-	precedesSave := ctx.Err() == nil
-	isRepeated := precedesSave && inst.isDrained
-	if isRepeated {
-		inst.restartForSave() //nolint:contextcheck // the processes outlive the drain
+	var restarted []*port
+	for _, p := range inst.ports {
+		hasEnded := p.command != nil && (p.process == nil || p.process.state == ended)
+		if hasEnded && inst.isDrained && !inst.isClosed && !inst.needsReload() && ctx.Err() == nil {
+			p.restarts++
+			restarted = append(restarted, p.launch(false).port) //nolint:contextcheck // the process outlives the drain
+		}
 	}
 	inst.isReady, inst.isDrained = false, true
 	inst.notify()
 	return func() {
-		for _, p := range inst.ports {
-			if isRepeated {
-				p.waitWhileStarting(ctx)
-			}
+		for _, p := range restarted {
+			p.waitWhileStarting(ctx)
 		}
 		for ctx.Err() == nil {
 			var remaining time.Duration
 			inst.mu.Lock()
 			for _, p := range inst.ports {
-				if len(p.conns) > 0 && !inst.isReady && !p.needsReload {
+				if len(p.conns) > 0 && !inst.isReady {
 					remaining = max(remaining, p.grace-time.Since(began))
 				}
 			}
@@ -354,29 +352,7 @@ func (inst *Instance) BeginDrain(ctx context.Context) (wait func()) {
 		if !inst.isReady {
 			inst.cutConnections()
 		}
-		if precedesSave && slices.ContainsFunc(inst.ports, (*port).hasEnded) {
-			time.AfterFunc(inst.host.timing.savePatience, func() { //nolint:contextcheck // the processes outlive the drain
-				inst.mu.Lock()
-				defer inst.mu.Unlock()
-				inst.restartForSave()
-			})
-		}
 	}
-}
-
-// restartForSave starts the ended processes of a drained instance again. No request reaches them. The caller must hold inst.mu.
-func (inst *Instance) restartForSave() {
-	for _, p := range inst.ports {
-		if p.hasEnded() && inst.isDrained && !inst.isClosed {
-			p.restarts++
-			p.launch(false)
-		}
-	}
-}
-
-// hasEnded reports whether the port has a command, but no process for it. The caller must hold the instance's mu.
-func (p *port) hasEnded() bool {
-	return p.command != nil && (p.process == nil || p.process.state == ended)
 }
 
 // cutConnections closes all connections, and wakes all waiters. The caller must hold inst.mu.

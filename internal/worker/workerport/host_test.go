@@ -83,7 +83,7 @@ func newFixture(t *testing.T, ports ...PortSpec) *fixture {
 	f := &fixture{t: t, dir: t.TempDir(), log: &logBuffer{}}
 	host := NewHost(slog.New(slog.NewTextHandler(f.log, nil)))
 	limits := &host.timing
-	limits.stopGrace, limits.savePatience, limits.closeTimeout = time.Hour, time.Hour, testkit.Patience
+	limits.stopGrace, limits.closeTimeout = time.Hour, testkit.Patience
 	limits.restorePatience, limits.listenPatience, limits.restartPatience = testkit.Patience, testkit.Patience, testkit.Patience
 	var err error
 	f.Instance, err = host.Open(Spec{Space: "class", Key: "key", Fence: 5, Ports: ports})

@@ -324,38 +324,25 @@ func TestLaterStartIsAnOrdinaryOne(t *testing.T) {
 	f.greet()
 }
 
-func TestSaveThatFailsOrWaitsGetsItsEndedServerBack(t *testing.T) {
+func TestRepeatedDrainStartsAnEndedProcessForTheSave(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ isInLoad, waits bool }{{false, false}, {true, false}, {true, true}} {
+	for _, isInLoad := range []bool{false, true} {
 		f, _ := newLoadingFixture(t, PortSpec{Name: "web"})
 		f.host.timing.slowStart = testkit.Patience
 		command := f.server()
-		command.InLoad = c.isInLoad
+		command.InLoad = isInLoad
 		must(t, f.Start(t.Context(), "web", command))
 		f.Ready()
-		hello, _ := f.greet()
-		must(t, syscall.Kill(hello.PID, syscall.SIGKILL))
-		is := func(want limpetv1.PortStatus_Process) func() bool {
-			return func() bool { return f.describe(0).GetPorts()[0].GetProcess() == want }
+		hello, c := f.greet()
+		must(t, errors.Join(c.Close(), syscall.Kill(hello.PID, syscall.SIGKILL)))
+		state := func() limpetv1.PortStatus_Process { return f.describe(0).GetPorts()[0].GetProcess() }
+		testkit.WaitFor(t, "the end of the server", func() bool { return state() == limpetv1.PortStatus_PROCESS_ENDED })
+		if f.Drain(t.Context()); state() != limpetv1.PortStatus_PROCESS_ENDED {
+			t.Errorf("after the first drain, the process is %v", state())
 		}
-		hasEnded, runs := is(limpetv1.PortStatus_PROCESS_ENDED), is(limpetv1.PortStatus_PROCESS_RUNNING)
-		testkit.WaitFor(t, "the end of the server", hasEnded)
-		if c.waits {
-			f.host.timing.savePatience = 0
-			f.Drain(t.Context())
-			testkit.WaitFor(t, "a new server", runs)
-		} else {
-			if f.Drain(t.Context()); !hasEnded() {
-				t.Errorf("%+v: the first drain has started the server", c)
-			}
-			if c.isInLoad {
-				f.Ready() // a method runs between the tries
-			}
-			if f.Drain(t.Context()); !runs() {
-				t.Errorf("%+v: the second drain hasn't started the server", c)
-			}
+		if f.Drain(t.Context()); (state() == limpetv1.PortStatus_PROCESS_RUNNING) == isInLoad {
+			t.Errorf("after the second drain, a process with InLoad %v is %v", isInLoad, state())
 		}
-		f.refusal("web", limpetv1.PortAnswer_NO_INSTANCE)
 	}
 }
 

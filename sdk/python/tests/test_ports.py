@@ -346,7 +346,7 @@ async def test_key_that_stays_after_a_cancelled_free_run_admits_connections_agai
 
 
 @pytest.mark.parametrize("method", ["work", "peek"])
-@pytest.mark.parametrize(("fence", "saves", "next_fence"), [(1, ["drain 300", "save"], 11), (2, ["drain 0"], 2)])
+@pytest.mark.parametrize(("fence", "saves", "next_fence"), [(1, ["save"], 11), (2, [], 2)])
 @in_virtual_time
 async def test_lost_ports_lose_no_changes(method: str, fence: int, saves: list[str], next_fence: int) -> None:
     worker = Worker({})
@@ -356,6 +356,7 @@ async def test_lost_ports_lose_no_changes(method: str, fence: int, saves: list[s
     await worker.call(method, fence)
     assert worker.events == [
         *saves,
+        "drain 0",
         "close",
         *RELEASE,
         f"open {next_fence}",
@@ -365,8 +366,7 @@ async def test_lost_ports_lose_no_changes(method: str, fence: int, saves: list[s
     ]
 
 
-FAILED_SAVE = ["drain 300", "save"]
-RELOAD = [*FAILED_SAVE, "close", *RELEASE, "open 11", "reserve 11", *LOAD[2:]]
+RELOAD = ["save", "drain 0", "close", *RELEASE, "open 11", "reserve 11", *LOAD[2:]]
 
 
 @in_virtual_time
@@ -408,9 +408,9 @@ async def test_shared_calls_wait_for_a_reload_that_has_begun() -> None:
 @pytest.mark.parametrize(
     ("method", "error", "events"),
     [
-        ("limpet-load", OSError(), FAILED_SAVE),
-        ("work", OSError(), [*FAILED_SAVE, "work"]),
-        ("peek", OSError(), [*FAILED_SAVE, "peek"]),
+        ("limpet-load", OSError(), ["save"]),
+        ("work", OSError(), ["save", "work"]),
+        ("peek", OSError(), ["save", "peek"]),
         ("limpet-load", limpet.NonRetryableError("the server had the data"), RELOAD),
     ],
 )
@@ -421,7 +421,7 @@ async def test_failed_save_delays_a_reload_unless_it_gives_up(method: str, error
     worker.take_events()
     worker.opened.needs_reload = True
     task = await worker.call(method)
-    assert worker.take_events() == events and bool(task.running.exception()) == (events == FAILED_SAVE)
+    assert worker.take_events() == events and bool(task.running.exception()) == (events == ["save"])
     assert worker.instances.unsaved == (events == RELOAD)
     await worker.call("limpet-load")
     assert worker.events == ([] if events == RELOAD else RELOAD)

@@ -335,6 +335,10 @@ test('every other end of an instance cuts its connections before close, without 
     [(worker: Loose) => worker.call('load', 5), ['drain', ...ending, ...loading(5)]],
     [(worker: Loose) => worker.instances.closeLeftoversQuietly(), ['drain', ...ending]],
     [(worker: Loose) => worker.instances.closeAll(), ['drain', ...ending]],
+    [
+      (worker: Loose) => worker.requests[0].onLost() ?? worker.call('load'),
+      ['save', 'drain', ...ending, ...loading(2)],
+    ],
   ] as const) {
     const worker = scriptedWorker();
     await worker.call('load');
@@ -343,15 +347,7 @@ test('every other end of an instance cuts its connections before close, without 
   }
 });
 
-const reloading = ['drain', 'save', ...ending, ...loading(2)];
-
-test('an instance that has lost its numbers is saved and loaded again', async () => {
-  const { events, requests, call } = scriptedWorker();
-  await call('load');
-  requests[0]?.onLost();
-  await call('load');
-  assert.deepEqual(events, [...loading(1), ...reloading]);
-});
+const reloading = ['save', 'drain', ...ending, ...loading(2)];
 
 test('a reload waits for the running call, but a shared call beside that call does not', async () => {
   const returns = new Gate();
@@ -391,9 +387,9 @@ test('a shared call from before the latest commit causes no reload, which would 
 
 test('a failed save delays a reload, unless it gives up', async () => {
   for (const [name, error, expected] of [
-    ['load', new Error('down'), ['drain', 'save']],
-    ['restart', new Error('down'), ['drain', 'save', 'admit', 'restart', 'in-method']],
-    ['peek', new Error('down'), ['drain', 'save', 'peek']],
+    ['load', new Error('down'), ['save']],
+    ['restart', new Error('down'), ['save', 'restart', 'in-method']],
+    ['peek', new Error('down'), ['save', 'peek']],
     ['load', new NonRetryableError('the server had the data'), reloading],
   ] as const) {
     const { events, instances, call, loseServer } = scriptedWorker({ save: () => Promise.reject(error) });
@@ -402,7 +398,7 @@ test('a failed save delays a reload, unless it gives up', async () => {
     loseServer();
     const hasFailed = (await call(name)) instanceof Error;
     const givesUp = expected === reloading;
-    assert.deepEqual([events.splice(0), hasFailed, instances.unsaved], [expected, expected.length === 2, +givesUp]);
+    assert.deepEqual([events.splice(0), hasFailed, instances.unsaved], [expected, expected.length === 1, +givesUp]);
     await call('load');
     assert.deepEqual(events, givesUp ? [] : reloading);
   }

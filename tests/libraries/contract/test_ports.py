@@ -289,21 +289,19 @@ def test_end_of_an_awaited_server_loads_the_instance_again_after_its_call(one_ca
     assert new["lines"] == ["unsaved"] and int(new["fence"]) > int(old["fence"])
 
 
-def test_reload_starts_the_crashed_server_after_a_failed_save(one_caller, key, request_to):
+def test_reload_waits_for_save_and_gives_it_no_unprepared_server(one_caller, key, request_to):
     first = request_to(serve_in_next_load(key, "closing")).facts()
     one_caller.lines(key, "run", step("add", "unsaved"))
     serve_in_next_load(key).file("fail-save").write_text("error")
-    key.set_steps("save", step("connect"))
     crash(first)
     assert "--discard-state" in error_of(request_to, key)
     assert request_to(key).facts()["pid"] != first["pid"]
-    assert key.events() == ["load", "save", "save", "connected", "close", "terminated", "load"]
+    assert key.events() == ["load", "save", "save", "close", "load"]  # a second server would add "terminated"
     assert one_caller.lines(key, "run") == ["unsaved"]
 
 
-@pytest.mark.parametrize("wait", [False, True])
-def test_leaving_key_starts_its_crashed_server_after_a_failed_save(bed, key, request_to, wait):
-    crash(request_to(serve_in_next_load(key, "closing", wait=wait)).facts())
+def test_leaving_key_starts_its_crashed_server_after_a_failed_save(bed, key, request_to):
+    crash(request_to(serve_in_next_load(key, "closing", wait=False)).facts())
     key.file("fail-save").write_text("error")
     key.set_steps("save", step("connect"))
     assert not bed.release(key)

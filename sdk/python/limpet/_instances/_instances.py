@@ -159,7 +159,7 @@ class Instances:
             else:
                 await self._save_earlier_changes(entry, method, task)
             state = await self._stored.prepare(entry, task)
-            if entry.ports and not entry.ports.is_ready and not entry.needs_reload:  # after an unfinished free run
+            if entry.ports and not entry.ports.is_ready:  # the key has stayed after an unfinished free run
                 await self._hooks.admit_connections(task.key, entry.ports)
                 state = await self._stored.prepare(entry, task)
             if entry.instance is None:
@@ -221,8 +221,6 @@ class Instances:
         entry.has_changes = True  # requests can have changed the instance without a method
         try:
             await entry.shared.shut(GRACE_SECONDS)
-            if entry.ports:  # it starts the server again if an earlier `save` has failed
-                await entry.ports.drain(FREE_SECONDS / 2)
             await self._hooks.save(entry, task)
         except BaseException as error:
             if not _failure.gives_up_changes(error):

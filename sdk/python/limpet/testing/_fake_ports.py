@@ -78,18 +78,11 @@ class FakePorts:
         self.is_ready, self._is_loading = True, False
 
     async def drain(self, seconds: float) -> None:
-        """As in a worker, a `save` that has failed or that waits gets the ended processes back."""
         is_repeated, self.is_ready = not self.is_ready, False
-        asyncio.get_running_loop().call_later(_OUTPUT_SECONDS, self._restart_for_save)
-        if is_repeated:
-            self._restart_for_save()
-            await asyncio.gather(*map(self.read_output, self._ports))  # waits for the starts
-
-    def _restart_for_save(self) -> None:
-        self._has_lost_server = self.needs_reload
-        for port in self._ports.values():
-            if port.command and not (self.is_ready or port.is_closed or port.is_running()):
-                port.launch(port.command)
+        for name, port in self._ports.items():
+            if is_repeated and not self.needs_reload and not port.is_running():  # the failed `save` may need it
+                with contextlib.suppress(OSError):
+                    await self.wait_for_server(name)
 
     async def close(self) -> None:
         for port in self._ports.values():

@@ -255,7 +255,6 @@ export class Instances {
     entry.hasChanges = true; // requests can have changed the instance without a method
     await this.#hooks.dismissShared(entry, sharedGraceMs);
     try {
-      await entry.ports?.drain(this.#timeForRequestsMs, task.signal); // it starts the server again if an earlier save has failed
       await this.#hooks.save(entry, task);
     } catch (error) {
       if (!givesUpChanges(error)) {

@@ -58,18 +58,13 @@ export class FakePorts {
       readOutput: (name) => portOf(name).readOutput(),
       noteCallEnd: () => {},
       admit: async () => {
-        isLoading = false;
-        isDrained &&= findLostServer();
+        isLoading = isDrained = false;
       },
-      // As in a worker, a save that has failed or that waits gets the ended processes back.
       drain: async () => {
-        const restart = () => {
-          findLostServer();
-          return Promise.allSettled(isDrained ? [...ports.values()].map((port) => port.restartForSave()) : []);
-        };
-        await restart();
+        // A drain is repeated after a failed save, which may need a server.
+        const ended = isDrained && !findLostServer() ? [...ports.values()].filter((port) => port.hasEnded) : [];
         isDrained = true;
-        setTimeout(restart, outputWaitMs).unref();
+        await Promise.allSettled(ended.map((port) => port.waitForServer()));
       },
       close: () => end(terminateMs),
     };
@@ -95,8 +90,12 @@ class FakePort {
     this.number = reservation.number;
   }
 
+  get hasEnded(): boolean {
+    return this.#server?.isRunning === false;
+  }
+
   get hasLostServer(): boolean {
-    return !!this.#server?.isAwaitedByLoad && !this.#server.isRunning;
+    return this.hasEnded && !!this.#server?.isAwaitedByLoad;
   }
 
   /** launch replaces the process. Without a command, it only repeats a process that has ended, unless `load` has awaited it. */
@@ -115,11 +114,6 @@ class FakePort {
     });
     this.#launched = launching.catch(() => {});
     return launching;
-  }
-
-  async restartForSave(): Promise<void> {
-    if (this.#server?.isRunning === false) await keepAlive(this.launch(this.#server.command));
-    await this.readOutput(); // waits for the start
   }
 
   /** waitForServer acts like a request: it starts a process again that has ended, and rejects unless it listens. */
