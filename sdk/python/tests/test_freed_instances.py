@@ -176,10 +176,31 @@ async def test_worker_keeps_no_instance_after_a_timeout(place: str, then: str) -
     assert models.count_in_memory() == 0
 
 
+async def test_close_can_free_the_model_of_a_failed_load() -> None:
+    in_memory = []
+
+    async def warm_up(instance: Any) -> None:
+        weights = instance.weights
+        raise MemoryError(f"no room for {type(weights).__name__}")
+
+    async def free(instance: Any) -> None:
+        del instance.weights
+        in_memory.append(models.count_in_memory())
+
+    models = Models({"load": warm_up, "close": free})
+    async with FakeCluster(models.app):
+        with pytest.raises(limpet.CallError) as caught:
+            await models.cls.key("a").work()
+    assert in_memory == [1], "only the instance itself may be left"
+    assert "in warm_up" in caught.value.__cause__.__notes__[0]
+
+
 @pytest.mark.parametrize("fails", [False, True])
-async def test_instance_in_a_cycle_of_its_own_is_gone_before_the_next_load(fails: bool) -> None:
+@pytest.mark.parametrize("member", ["instance", "model"])
+async def test_cycle_of_a_closed_instance_is_gone_before_the_next_load(member: str, fails: bool) -> None:
     async def form_cycle(instance: Any) -> None:
-        instance.callback = instance.work
+        owner = instance if member == "instance" else instance.weights
+        owner.callback = lambda: owner
         if fails:
             raise MemoryError
 

@@ -15,8 +15,15 @@ _STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 _DEPENDENCIES = {"pydantic", "opentelemetry"}
 
 
+def keep_stack(error: BaseException) -> None:
+    """Stores the result of `stack_of` in an error that is about to lose its frames."""
+    vars(error)["_limpet_stack"] = stack_of(error)
+
+
 def stack_of(error: BaseException) -> str:
     """Returns the traceback, or "" if none of its frames belongs to the user's code."""
+    if kept := vars(error).get("_limpet_stack"):
+        return str(kept)
     summary = traceback.TracebackException.from_exception(error, compact=True)
     if not _trim(summary):
         return ""

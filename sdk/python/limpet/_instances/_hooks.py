@@ -17,13 +17,13 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
-import weakref
+import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, TypeVar
 
 from limpet._base import _log
 from limpet._base._amounts import Amount, read_amount
-from limpet._base._stack import stack_of
+from limpet._base._stack import keep_stack, stack_of
 from limpet._child_keys import index_calls
 from limpet._declare import SLOW_LOAD, Class, Method, ResourceOptions, check_instance_members
 from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
@@ -107,7 +107,7 @@ class Hooks:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
             if amount:
-                instance._limpet_amount, amount.instance = amount.given, weakref.ref(instance)
+                instance._limpet_amount = amount.given
             if folder:
                 instance._limpet_folder = folder.locked.path, folder.locked.is_new
             if ports:
@@ -276,6 +276,9 @@ class Hooks:
             discard_stray_change(state)
 
         if entry.instance is not None:
+            if entry.amount and (cause := sys.exception()):  # its frames would keep the model that `close` must free
+                keep_stack(cause)
+                _failure.drop_tracebacks(cause)
             await finish(close())
 
     async def drop(self, entry: Entry, task: Task | None, reason: str) -> None:

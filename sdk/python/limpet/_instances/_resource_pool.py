@@ -6,16 +6,14 @@ this process. Usually it is, and the load doesn't wait.
 
 The wait has a limit, because only a failed load sends the key to another worker. A call that times out leaves it here.
 
-A closed instance that is part of a cycle stays in memory until the garbage collector runs, which knows nothing of a
-GPU. So a load that needs the amount of such an instance runs the collector first.
+A model that is part of a cycle, as after a patch of its `forward`, outlives its instance until the garbage collector
+runs, which knows nothing of a GPU. So a load that needs the amount of a closed instance runs the collector first.
 """
 
 import asyncio
 import gc
 import math
-import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any
 
 from limpet._base import _log
 from limpet._base._amounts import PER_UNIT, Amount
@@ -32,7 +30,7 @@ class ResourcePool:
     def __init__(self, total: float = math.inf) -> None:
         self._total = total
         self.held = 0
-        self._released: list[HeldAmount] = []  # whose instances may still be in memory
+        self._uncollected = 0  # released since the collector has last run
         # Each class adds a function that closes its unused instances whose keys have left.
         self.sweeps: list[Sweep] = []
         self._sweeping: dict[Sweep, asyncio.Task[None]] = {}
@@ -46,14 +44,14 @@ class ResourcePool:
             _log.error(message := f"load of {title} failed: {self._describe_shortage(name, amount)}")
             raise HookError(message)
         self.held += amount.thousandths
-        if self.held + sum(one.thousandths for one in self._released if one.is_in_memory) > self._total:
-            self._released = []
+        if self.held + self._uncollected > self._total:
+            self._uncollected = 0
             gc.collect()
         return HeldAmount(self, amount)
 
     def release(self, amount: "HeldAmount") -> None:
         self.held -= amount.thousandths
-        self._released = [one for one in (*self._released, amount) if one.is_in_memory]
+        self._uncollected += amount.thousandths
 
     def _fits(self, amount: Amount) -> bool:
         return self.held + amount.thousandths <= self._total
@@ -90,11 +88,6 @@ class HeldAmount:
     def __init__(self, pool: ResourcePool, amount: Amount) -> None:
         self._pool: ResourcePool | None = pool
         self.given, self.thousandths = amount
-        self.instance: weakref.ref[Any] | None = None
-
-    @property
-    def is_in_memory(self) -> bool:
-        return self.instance is not None and self.instance() is not None
 
     def release(self) -> None:
         """Returns the amount to its pool. A second call has no effect."""
