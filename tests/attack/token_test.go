@@ -77,11 +77,11 @@ func TestEveryMethodRefusesInvalidTokens(t *testing.T) {
 
 // sdkMethods lists the methods of the Admin service that an SDK token may call. Programs may read, start, cancel and
 // replay runs, release their keys, pause workflows, and change schedules, filters, rate limits and webhooks. They may
-// list disks, and read stored lists and the shared settings, which contain their limits. All other methods are for operators.
+// list disks and held calls, and read stored lists and the shared settings, which contain their limits. All other methods are for operators.
 var sdkMethods = []string{
 	"CancelRun", "CreateFilter", "CreateSchedule", "DeleteFilter", "DeleteRateLimit", "DeleteSchedule", "DescribeKey", "Explain", "GetCaller", "GetClusterStatus", "GetOverview", "GetRun", "GetStickyKey", "GetWorker",
 	"ListEvents", "ListFilters", "ListLogs", "ListPins", "ListRateLimits", "ListWebhooks", "CreateWebhook", "DeleteWebhook", "ListRuns", "CountRuns", "ListFailures", "GetRunStats", "RetryRuns", "ListSchedules", "ListSettings", "ListSteps", "ListStickyKeys", "ListTopics", "ListWaiting", "ListWorkers", "ListWorkflows", "PauseRateLimit", "PauseWorkflow", "PlanDrain", "PlanRun", "PutRateLimit",
-	"GetClass", "ListClasses", "ListDisks", "ReadList", "ReleaseKey", "ReplayRun", "RestoreRun", "SetSchedule", "TriggerRun", "UnpauseWorkflow", "WaitRun",
+	"GetClass", "ListClasses", "ListDisks", "ListHeldCalls", "ReadList", "ReleaseKey", "ReplayRun", "RestoreRun", "SetSchedule", "TriggerRun", "UnpauseWorkflow", "WaitRun",
 }
 
 func TestSDKTokenHasNoOperatorRights(t *testing.T) {
