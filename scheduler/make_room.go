@@ -65,7 +65,9 @@ func (d *decider) makeRoom(t *state.TaskRun, waited time.Duration) (isKeyGone bo
 			break
 		}
 		if plan.needed.Amount > 0 {
-			d.reserve(t, plan)
+			if served == 0 { // otherwise, the key of t gets a place on a worker without the resource
+				d.reserve(t, plan)
+			}
 			break
 		}
 		if served > 0 && len(plan.evictions) > 0 { // a further key must be waiting, and for long enough
@@ -86,6 +88,7 @@ func (d *decider) makeRoom(t *state.TaskRun, waited time.Duration) (isKeyGone bo
 				_, isBound := d.view.Binding(b.ID)
 				return !isBound
 			}
+			d.spend(len(s.plans)) // for the next choice
 		}
 		served += plan.places
 		s.promised[plan.worker.ID] += plan.places
@@ -95,8 +98,7 @@ func (d *decider) makeRoom(t *state.TaskRun, waited time.Duration) (isKeyGone bo
 }
 
 // hasNewReservation reports whether the key of t has reserved room less than fsm.RoomPatience ago, and closing keys will leave enough.
-// Such a plan stays as it is, so that these keys don't leave in vain. This also keeps two calls of a key, whose callers give them
-// different plans, from moving its reservation back and forth.
+// Such a plan stays as it is, so that these keys don't leave in vain.
 func (d *decider) hasNewReservation(t *state.TaskRun) bool {
 	need := d.needOf(t)
 	if need == nil || d.view.Now().Sub(need.ReservedAt) >= fsm.RoomPatience {
@@ -200,8 +202,13 @@ func (d *decider) servesMuchLaterWork(w *state.Worker, t *state.TaskRun) bool {
 }
 
 // reserve carries out a plan for an amount: it reserves the worker for the key of t, and evicts the plan's keys.
+//
+// A new reservation moves only for a plan that makes enough room, and then stays; see hasNewReservation. Otherwise, two calls of a key,
+// whose callers give them different plans, would move it back and forth without end.
 func (d *decider) reserve(t *state.TaskRun, plan *roomPlan) {
-	if isDone := plan.worker.ID == d.needOf(t).Worker && len(plan.evictions) == 0; isDone || d.reachedMaxAssignments() {
+	need := d.needOf(t)
+	mustStay := plan.delay == forProtection && need.Worker != "" && d.view.Now().Sub(need.ReservedAt) < fsm.RoomPatience
+	if isDone := plan.worker.ID == need.Worker && len(plan.evictions) == 0; isDone || mustStay || d.reachedMaxAssignments() {
 		return
 	}
 	if d.tryCommand(fsm.NewReservation(t, plan.worker.ID, plan.evictions[:min(len(plan.evictions), fsm.MaxEvictions)])) {

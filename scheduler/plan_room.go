@@ -91,19 +91,19 @@ func (d *decider) planRoom(s *roomSearch, w *state.Worker) roomPlan {
 	hasAmount := p.needed.Amount > 0
 	// At first, a place goes to the key that has been idle longest in the whole cluster, as in a single cache.
 	p.lacksSlot = (hasAmount || s.isOverdue()) && !d.hasSlotSoon(w, s.task)
-	var room state.Outlook
-	switch {
-	case !hasAmount:
-		p.needed, room = state.Room{Keys: s.promised[w.ID] + 1}, d.placesOn(w, space)
-	case d.mayReserve(s, w):
-		room = fsm.RoomForCall(d.view, w, s.task)
-	default:
+	if hasAmount && !d.mayReserve(s, w) {
 		return p
+	}
+	var room state.Outlook
+	closes, slowCloses := d.countCloses(w, space)
+	if hasAmount {
+		room = fsm.RoomForCall(d.view, w, s.task)
+	} else {
+		p.needed, room = state.Room{Keys: s.promised[w.ID] + 1}, d.placesOn(w, space, closes, slowCloses)
 	}
 	if p.complete(forCloses, room.Soon, nil, space) {
 		return p
 	}
-	slowCloses := d.countSlowCloses(w, space)
 	p.hasSlowClose = slowCloses > 0
 	isStalled := slowCloses >= slowClosesUntilStalled
 
@@ -164,6 +164,9 @@ func (d *decider) evictableKeys(s *roomSearch, w *state.Worker, phase state.Bind
 			continue
 		}
 		found, examined := state.Room{}, 0
+		if rival != space { // its keys hold no places of this space
+			found.Keys = missing.Keys
+		}
 		for b := range d.view.BindingsInPhase(w.ID, phase, rival) {
 			if (isIdle && found.Covers(missing)) || (!isIdle && missing.Amount == 0 && examined == limit) {
 				break
@@ -185,17 +188,15 @@ func (d *decider) evictableKeys(s *roomSearch, w *state.Worker, phase state.Bind
 
 // placesOn is like [state.View.RoomFor], for a full worker on which the space has no resource. The result is never negative: if the max
 // was lowered, keys leave one after the other until there is room.
-func (d *decider) placesOn(w *state.Worker, space string) state.Outlook {
+func (d *decider) placesOn(w *state.Worker, space string, closes, slowCloses int) state.Outlook {
 	// A million keys can be due at once, so those are only counted.
-	soon := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space) +
+	later := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space) + closes +
 		d.view.CountInPhase(w.ID, state.BindingDue, space) + d.view.CountInPhase(w.ID, state.BindingDueWithRuns, space)
-	later := soon
-	for _, phase := range [...]state.BindingPhase{state.BindingFinishing, state.BindingFreeing} {
-		for b := range d.view.BindingsInPhase(w.ID, phase, space) {
-			d.spend(1)
-			if later++; d.view.LeavesSoon(b) {
-				soon++
-			}
+	soon := later - slowCloses
+	for b := range d.view.BindingsInPhase(w.ID, state.BindingFinishing, space) {
+		d.spend(1)
+		if later++; d.view.LeavesSoon(b) {
+			soon++
 		}
 	}
 	return state.Outlook{Soon: state.Room{Keys: max(0, soon)}, Later: state.Room{Keys: max(0, later)}}
@@ -216,16 +217,17 @@ func (d *decider) mayReserve(s *roomSearch, w *state.Worker) bool {
 	return earlier < maxReservations && !wouldDelayOthers && !followsIncompletePlan
 }
 
-// countSlowCloses counts the keys on a worker that are slow to close, and hold room of a space.
-func (d *decider) countSlowCloses(w *state.Worker, space string) (n int) {
+// countCloses counts the keys on a worker that have a free run and hold room of a space, and those among them that are slow to close.
+func (d *decider) countCloses(w *state.Worker, space string) (all, slow int) {
 	for _, rival := range w.RivalSpaces(space) {
 		for b := range d.view.BindingsInPhase(w.ID, state.BindingFreeing, rival) {
-			if d.spend(1); d.view.IsSlowToClose(b) {
-				n++
+			if all++; d.view.IsSlowToClose(b) {
+				slow++
 			}
 		}
 	}
-	return n
+	d.spend(all)
+	return all, slow
 }
 
 // hasSlot reports whether a worker could start t now, apart from the rules for its key.

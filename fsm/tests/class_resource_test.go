@@ -398,3 +398,43 @@ func TestWaitingKeysShareTheirTimers(t *testing.T) {
 		t.Errorf("got %d entries in a minute, want six and the end of the sleep", len(p.entries)-before)
 	}
 }
+
+// Each call can use only the worker of the other one's caller, and neither caller can be displaced during its first call.
+func TestCallsWithDifferentCallersDontMoveAReservationBackAndForth(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(resourceClasses + gpuWorker("one", 5, 24) + asks("c/p=14") + gpuWorker("two", 5, 24) + asks("c/q=14") + `
+		start p.a
+		start q.a
+		trigger x c.a sticky=c/x parent=p.a
+		claim x.a 20
+		trigger y c.read sticky=c/x parent=q.a
+		no-scheduler
+		sleep 10s`)
+	p.scheduleUntilDone()
+	p.playText("? need c/x => 20 on two\ncomplete q.a")
+	p.scheduleUntilDone()
+	p.playText("? holds one => p=14\n? holds two => q=14-")
+}
+
+// A deploy can add a resource to a class, whose old workers have only places.
+func TestKeyMakesRoomOnceAmongWorkersWithAndWithoutItsResource(t *testing.T) {
+	playWithRestores(t, resourceClasses+plainWorker("old", 5, "c-free,", "c-free,max=1,")+idleKey("a")+gpuWorker("new", 5, 24)+loaded("c/b=24"), []scenario{
+		{"a place", asks("c/x=24") + "? holds old => a=0-\n? holds new => b=24"},
+		{"and an amount for the next key", asks("c/x=24", "c/y=24") + "free c/a\n? holds old => x=0\n? holds new => b=24-"},
+	})
+}
+
+// Keys of another class hold no places of max_keys, so a search for a place must not read them all.
+func TestSearchForAPlaceIgnoresTheKeysOfAnotherClass(t *testing.T) {
+	allocations := func(rivals int) float64 {
+		p := &scenarioPlayer{testCluster: newTestCluster(t)}
+		p.skipsInvariantChecks = true
+		p.playText(resourceClasses + gpuWorker("one", 5, 1000, "c-free,", "c-free,max=1,") + working("c/a=1") +
+			loaded(generate(rivals, func(i int) string { return fmt.Sprint("d/k", i, "=1") })...) + asks("c/x=1"))
+		draft := p.m.Draft(p.m.Stamp())
+		return testing.AllocsPerRun(5, func() { scheduler.Decide(draft, state.Cursor{}) })
+	}
+	if few, many := allocations(2), allocations(300); many > few+2 {
+		t.Errorf("a pass allocates %v times beside 2 idle keys, and %v times beside 300", few, many)
+	}
+}
