@@ -110,8 +110,15 @@ func TestOwnListenersAreAccepted(t *testing.T) {
 	f.greet()
 }
 
-// runOutside runs a line of shell under no supervisor, as a daemon does. $0 is the test's program, and $N is the number.
+// runOutside is like launchOutside, and waits for a listener.
 func (f *fixture) runOutside(number int, script string) {
+	f.t.Helper()
+	f.launchOutside(number, script)
+	awaitListener(f.t, number)
+}
+
+// launchOutside starts a line of shell under no supervisor, as a daemon does. $0 is the test's program, and $N is the number.
+func (f *fixture) launchOutside(number int, script string) {
 	f.t.Helper()
 	must(f.t, os.WriteFile(filepath.Join(f.dir, "number"), fmt.Append(nil, number), 0o600))
 	cmd := exec.Command("sh", "-c", strings.ReplaceAll(script, "$N", strconv.Itoa(number)), testProgram())
@@ -121,7 +128,6 @@ func (f *fixture) runOutside(number int, script string) {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		_ = cmd.Wait()
 	})
-	awaitListener(f.t, number)
 }
 
 func awaitListener(t *testing.T, number int) {
@@ -184,6 +190,30 @@ func TestServersOfOtherKeysAreNoDaemons(t *testing.T) {
 			wait := f.beginClient()
 			args := []string{"sh", "-c", script, testProgram(), strconv.Itoa(f.Number("web"))}
 			must(t, newFixture(t).Start(t.Context(), "web", Command{Args: args, NoWait: true}))
+			wantError(t, wait(), "another server")
+		})
+	}
+}
+
+// The shell plays another key's worker. It is older than the port's process, so it has the number by chance.
+func TestNumberOfAnOlderProcessIsNoOrder(t *testing.T) {
+	t.Parallel()
+	// The kernel counts the time of a start in hundredths of a second.
+	const worker = `sleep 0.02; touch ready; until [ -e go ]; do sleep 0.01; done; "$0" server stray; exit`
+	for name, script := range map[string]string{
+		"in its arguments":   worker + " # --max-keys=$N",
+		"in its environment": `METRICS_PORT=$N exec sh -c '` + worker + `' "$0"`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			f.launchOutside(f.Number("web"), script)
+			testkit.WaitFor(t, "the other worker", func() bool {
+				_, err := os.Stat(filepath.Join(f.dir, "ready"))
+				return err == nil
+			})
+			wait := f.beginClient()
+			f.touch("go")
 			wantError(t, wait(), "another server")
 		})
 	}

@@ -43,6 +43,7 @@ func descendantsOutside(group int) (pids []int) {
 type processEntry struct {
 	name          string
 	parent, group int
+	start         uint64 // in ticks of the kernel's clock
 }
 
 // processTable has the visible processes of the machine, by their IDs.
@@ -60,13 +61,15 @@ func listProcesses() (processTable, error) {
 			continue
 		}
 		// After the name in parentheses follow the state, the parent and the group.
+		const startField = 19
 		stat := readProc(pid, "stat")
 		nameEnd := strings.LastIndexByte(stat, ')')
-		if fields := strings.Fields(stat[nameEnd+1:]); nameEnd > 0 && len(fields) > 2 {
+		if fields := strings.Fields(stat[nameEnd+1:]); nameEnd > 0 && len(fields) > startField {
 			_, name, _ := strings.Cut(stat[:nameEnd], "(")
 			parent, _ := strconv.Atoi(fields[1])
 			group, _ := strconv.Atoi(fields[2])
-			all[pid] = processEntry{name, parent, group}
+			start, _ := strconv.ParseUint(fields[startField], 10, 64)
+			all[pid] = processEntry{name, parent, group, start}
 		}
 	}
 	return all, err
@@ -87,7 +90,7 @@ func (all processTable) lineage(pid int) (pids []int) {
 }
 
 // ForeignSockets returns the listeners at a number that don't serve the command. A listener serves it if a process of the
-// command has it open, or a process that a daemon runs for this number; see [processTable.listensOnOrder].
+// command has it open, or a process that a daemon runs for this number; see [processTable.wasTold].
 //
 // The kernel hides the descriptors of a process that runs as another user or with more capabilities. Such a process counts as having
 // all sockets of its user.
@@ -101,38 +104,39 @@ func (p *Process) ForeignSockets(number int, listeners []Socket) ([]Socket, erro
 		}
 	}
 	isSupervisor := func(pid int) bool { return all[pid].name == supervisorName }
-	for pid := range all {
-		foreign = slices.DeleteFunc(foreign, func(s Socket) bool {
-			if slices.ContainsFunc(all.lineage(pid), isSupervisor) || !runsAs(pid, s.User) {
-				return false
-			}
+	for pid, entry := range all {
+		if len(foreign) == 0 || slices.ContainsFunc(all.lineage(pid), isSupervisor) {
+			continue
+		}
+		// Docker's daemons get their orders through a socket, but choose no number of a port themselves.
+		isDocker, wasTold := entry.name == "dockerd" || entry.name == "rootlesskit", all.wasTold(pid, number, all[p.supervisor.Pid].start)
+		if isDocker || wasTold {
 			files, isHidden := openFiles(pid)
-			if isHidden {
-				return all.namesNumber(pid, number)
-			}
-			return files[s.link()] && all.listensOnOrder(pid, number)
-		})
+			foreign = slices.DeleteFunc(foreign, func(s Socket) bool { return (files[s.link()] || isHidden && wasTold) && runsAs(pid, s.User) })
+		}
 	}
 	return foreign, err
 }
 
 func (s Socket) link() string { return fmt.Sprintf("socket:[%d]", s.Inode) }
 
-// listensOnOrder reports whether a process was told to listen at the number. Only the port's instance has got that number, so this
-// isn't true for another key's server, which takes the number because its own seems busy. Docker's daemons get their orders through
-// a socket, but choose no number of a port themselves.
-func (all processTable) listensOnOrder(pid, number int) bool {
-	name := all[pid].name
-	return name == "dockerd" || name == "rootlesskit" || all.namesNumber(pid, number) ||
-		strings.Contains(readProc(pid, "environ"), fmt.Sprintf("PORT=%d\x00", number))
-}
-
-// namesNumber reports whether the number is a word in the arguments of a process or of an ancestor. docker-proxy gets it that way.
-func (all processTable) namesNumber(pid, number int) bool {
+// wasTold reports whether a process or an ancestor has got the number: as a word in its arguments, as docker-proxy does, or in a variable
+// whose name ends with PORT. Only the port's instance knows that number, so this isn't true for another key's server, which takes the
+// number because its own seems busy. A process that has started before the command, at since, can have the number only by chance, and
+// so can the processes that inherit its variables.
+func (all processTable) wasTold(pid, number int, since uint64) (isTold bool) {
+	if all[pid].start < since { // most processes end here, without a read
+		return false
+	}
 	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
-	return slices.ContainsFunc(all.lineage(pid), func(pid int) bool {
-		return slices.Contains(strings.FieldsFunc(readProc(pid, "cmdline"), isSeparator), strconv.Itoa(number))
-	})
+	for _, pid := range all.lineage(pid) {
+		hasVariable := strings.Contains(readProc(pid, "environ"), fmt.Sprintf("PORT=%d\x00", number))
+		if all[pid].start < since {
+			return isTold && !hasVariable
+		}
+		isTold = isTold || hasVariable || slices.Contains(strings.FieldsFunc(readProc(pid, "cmdline"), isSeparator), strconv.Itoa(number))
+	}
+	return isTold
 }
 
 // openFiles returns the targets of the descriptors of a process, unless the kernel hides them.
