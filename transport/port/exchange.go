@@ -80,6 +80,12 @@ type exchange struct {
 	hasSent, hasLargeBuffer bool
 }
 
+func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, to *Request, key *keyUse) *exchange {
+	x := &exchange{g: g, w: w, r: r, to: to, key: key}
+	x.ctx, x.cut = context.WithCancelCause(r.Context())
+	return x
+}
+
 func (x *exchange) checkCaller() error {
 	if x.to.CheckCaller == nil {
 		return nil

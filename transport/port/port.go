@@ -196,8 +196,7 @@ func (g *Gateway) forward(w http.ResponseWriter, r *http.Request, to *Request) (
 	}
 	defer g.leave(key, to.User)
 	for attempt := 1; ; attempt++ {
-		x := &exchange{g: g, w: w, r: r, to: to, key: key}
-		x.ctx, x.cut = context.WithCancelCause(r.Context())
+		x := g.newExchange(w, r, to, key)
 		if err := g.connect(x); err != nil { //nolint:contextcheck // x has the context, and a load outlasts it
 			x.cut(err)
 			return err
