@@ -51,6 +51,8 @@ func (r *recording) archive() ([]byte, error) {
 		switch {
 		case err != nil, !isData && name != "cluster.key" && !strings.HasPrefix(name, diskName):
 			return err
+		case e.Type() == fs.ModeSymlink: // only people follow the link from a key's records to its folder
+			return nil
 		case e.IsDir():
 			return w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o700, ModTime: r.expected.Stopped})
 		}
